@@ -13,7 +13,7 @@ import contextlib
 import os
 from dataclasses import asdict
 
-from omega.apps.node import control, inspection, kept, runtime
+from omega.apps.node import assignment, control, inspection, kept, runtime
 from omega.apps.records import in_progress, record_store
 from omega.core import execution, files, layout
 from omega.core import pillar as salt_pillar
@@ -444,8 +444,8 @@ def _service_states(state):
 
 def _control(function, name, services, **options):
     _state(name)
-    is_supervised = any(item["State"] == "running" for item in runtime.supervisors(str(name)))
-    if function is control.start and not is_supervised:  # a former node keeps its copy after `restore app --node`
+    belongs_here = assignment.is_remembered(str(name)) or runtime.App(str(name)).is_supervised()
+    if function is control.start and not belongs_here:  # a former node keeps its copy after `restore app --node`
         raise BadInput(f"the swarm does not run {name} on this node", "`rpiomega ps` shows its node")
     function(str(name), [str(service) for service in services], **options)
     return _service_states(_state(name))

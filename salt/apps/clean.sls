@@ -10,6 +10,16 @@ apps.clean.target:
     - require:
       - service: apps.clean.target
 
+apps.clean.autostart:
+  service.dead:
+    - name: rpiomega-autostart.service
+  file.absent:
+    - require:
+      - service: apps.clean.autostart
+    - names:
+      - /etc/systemd/system/docker.service.wants/rpiomega-autostart.service
+      - /etc/systemd/system/rpiomega-autostart.service
+
 apps.clean.sealed:
   service.dead:
     - names: [rpiomega-sealed.path, rpiomega-sealed.service]

@@ -6,6 +6,7 @@ include:
   - docker
   - packages.dpkg
   - apps.addresses
+  - apps.autostart
   - apps.haproxy
   - apps.image
   - apps.requirements
@@ -103,6 +104,7 @@ apps.target:
       - rpiomega_library: rpiomega.library
       - file: apps.target
       - file: apps.addresses
+      - file: apps.autostart.enabled
       - file: apps.boot-event
       - file: apps.checkpoint-expiry
       - file: apps.image

@@ -1,6 +1,9 @@
 {% from 'rpiomega/map.jinja' import omega, roles with context %}
+{% set options = ['--manager'] if 'manager' in roles else [] %}
 {#- Only the ingress address and replicated apps can leave a manager that fails its probes. #}
-{% set is_probed = 'manager' in roles and (omega.ingress.address or omega.replication.size) %}
+{% if 'manager' in roles and (omega.ingress.address or omega.replication.size) %}
+{% do options.extend(['--probe', omega.ingress.address or '']) %}
+{% endif %}
 
 include:
   - rpiomega.library
@@ -14,7 +17,7 @@ consul.health.unit:
         programs: {{ omega.consul.programs }}
         library: {{ omega.package.library | json }}
         config_dir: {{ omega.consul.config_dir }}
-        options: {{ ('--probe ' ~ (omega.ingress.address or '') if is_probed else '') | json }}
+        options: {{ options | join(' ') | json }}
     - mode: '0644'
     - require:
       - rpiomega_library: rpiomega.library

@@ -50,6 +50,7 @@ class AppState:
     :param phase: of a release that is in progress; see `omega.apps.node.journal`
     :param address: as `AppVersion.address`
     :param moving_to: the target of an unfinished move from this node
+    :param is_assigned: it belongs on this node, as far as the node knows; see `omega.apps.node.assignment`
     """
 
     version: str = ""
@@ -66,6 +67,7 @@ class AppState:
     fault: str = ""
     moving_to: Name = ""
     is_replicated: bool = False
+    is_assigned: bool = False
 
     def service(self, name: str) -> ServiceState:
         """Return the state of a service; DOWN if the node has not reported it."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
+from omega.core import consul_agent
 from omega.site import nodes as site_nodes
 
 PREFIX = "rpiomega/"
@@ -13,9 +14,14 @@ WORKER_TOKEN = SWARM + "worker-token"
 RESTART_LOCK = PREFIX + "consul/restart"
 REPLICAS = PREFIX + "replicas/"
 NODE = "rpiomega-node-"
-# Requests without a token, such as DNS queries, may read only nodes and services.
+# Requests without a token, such as DNS queries, may read only nodes, services, and where the apps belong.
 ANONYMOUS = "rpiomega-anonymous"
-ANONYMOUS_RULES = 'node_prefix "" { policy = "read" }\nservice_prefix "" { policy = "read" }\n'
+ANONYMOUS_RULES = f"""\
+node_prefix "" {{ policy = "read" }}
+service_prefix "" {{ policy = "read" }}
+key "{consul_agent.DATA_HOLDERS}" {{ policy = "read" }}
+key_prefix "{consul_agent.DEPLOYMENTS}" {{ policy = "read" }}
+"""
 
 
 def policy_name(name: str) -> str:

@@ -17,6 +17,9 @@ SOCKET = f"{SOCKET_DIR}/http.sock"
 URL = f"unix://{SOCKET}"
 # Consul syncs each report of a TTL check to a file in this directory. It is outdated after 30 s, so it stays in memory.
 CHECK_STATE_DIR = "/run/rpiomega/consul-checks"
+# The keys that a node reads without a token; see omega.apps.node.assignment.
+DATA_HOLDERS = "rpiomega/swarm/data-holders"
+DEPLOYMENTS = "rpiomega/swarm/deployed/"  # with the name of an app or stack: its last deployment or removal
 
 
 def own_token(path: str = CONFIG) -> str:

@@ -5,9 +5,10 @@ The agent runs in a container and may not run scripts, so it has TTL checks, whi
 report. systemd is queried before docker.sock, because a connection to the socket would start a stopped dockerd.
 While monitoring is on, a second thread collects metrics. Standard library only.
 
-Usage: run.py omega.monitoring.consul_health CONFIG_DIR [--probe [INGRESS_ADDRESS]]
+Usage: run.py omega.monitoring.consul_health CONFIG_DIR [--manager] [--probe [INGRESS_ADDRESS]]
 
-CONFIG_DIR has the agent's consul.json. With --probe, this process also runs `omega.monitoring.prober`.
+CONFIG_DIR has the agent's consul.json. With --manager, this process also tells the other nodes where the apps belong
+(`omega.apps.node.assignment`). With --probe, it runs `omega.monitoring.prober`.
 """
 
 from __future__ import annotations
@@ -177,6 +178,15 @@ def run_prober(ingress_address: str = "") -> None:
     prober.Prober(ingress_address).run()
 
 
+def publish_assignments() -> None:
+    """Keep Consul's copy of the swarm's data labels current, forever."""
+    from omega.apps.node import assignment  # as above
+
+    while True:
+        assignment.publish()
+        time.sleep(INTERVAL)
+
+
 def main(config_dir: str) -> None:
     """Probe the units and report their status forever."""
     reporter = HealthReporter(pathlib.Path(config_dir, "consul.json"))
@@ -189,6 +199,8 @@ def main(config_dir: str) -> None:
 if __name__ == "__main__":
     if COLLECTOR_SETTINGS.exists():
         threading.Thread(target=collect_metrics, daemon=True).start()
+    if "--manager" in sys.argv:
+        threading.Thread(target=publish_assignments, daemon=True).start()
     if "--probe" in sys.argv:
-        threading.Thread(target=run_prober, args=sys.argv[3:], daemon=True).start()
+        threading.Thread(target=run_prober, args=sys.argv[sys.argv.index("--probe") + 1 :], daemon=True).start()
     main(sys.argv[1])

@@ -8,14 +8,14 @@ import math
 import re
 import sys
 import time
-from collections.abc import Generator, Iterable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any
 
 from omega.apps import naming
 from omega.apps.naming import SUPERVISOR
-from omega.apps.node.control import check_requirements, read_pool, start, stop
+from omega.apps.node.control import check_requirements, read_pool, read_state, start, stop
 from omega.apps.node.placement import NodeDetails, Placement, SwarmListing
 from omega.apps.node.replicas import PoolState
 from omega.apps.node.runtime import App
@@ -27,7 +27,7 @@ from omega.apps.state import DOWN, AppState
 from omega.core.polling import until
 from omega.core.routes import INGRESS_STACK
 from omega.core.rpc import Request
-from omega.core.service_data import ANONYMOUS, MISSING, Data
+from omega.core.service_data import ANONYMOUS, HERE, MISSING, Data
 from rpiomega.actions.app_status import copy_row, describe_deployment, describe_services
 from rpiomega.actions.deploy import lock
 from rpiomega.actions.managers import connect, query_manager
@@ -72,6 +72,7 @@ class SwarmOverview:
 
     :param new_apps: see `read_swarm_with_new_apps`
     :param auto_updated: from the same function, the apps that have unattended updates
+    :param is_from_nodes: no manager is available; see `read_swarm_or_nodes`
     """
 
     site: Site
@@ -82,6 +83,7 @@ class SwarmOverview:
     new_apps: dict[str, DeploymentProgress] = field(default_factory=dict)
     copy_urls: dict[str, list[str]] = field(default_factory=dict)
     auto_updated: Sequence[str] = ()
+    is_from_nodes: bool = False
 
     @property
     def apps(self) -> dict[str, Service]:
@@ -121,6 +123,14 @@ class SwarmOverview:
         """Return the app for the name APP-try of its sealed copy, unless that name is deployed; otherwise ""."""
         app = name.removesuffix(naming.TRY_SUFFIX)
         return app if app in self.apps and name not in {*self.services, *self.stacks} else ""
+
+    def knows(self, name: str) -> bool:
+        """Return whether `resolve` finds a name."""
+        try:
+            self.resolve(name)
+        except BadInput:
+            return False
+        return True
 
     def resolve(self, name: str) -> tuple[str, str]:
         """Find a service by its name, with or without the prefix of its app or stack.
@@ -184,6 +194,59 @@ def read_swarm_with_new_apps(session: Session) -> SwarmOverview:
     )
 
 
+def read_swarm_or_nodes(
+    session: Session, name: str | None, read: Callable[[Session], SwarmOverview] = read_swarm_with_new_apps
+) -> SwarmOverview:
+    """Return the result of `read`; without a manager, the apps that the nodes themselves report.
+
+    A worker could claim another node's app, so this is only for commands that send the app nothing.
+
+    :param name: the app or service that the command needs, if any
+    :raises Refused: ``no_manager``, unless a node has that app
+    """
+    try:
+        return read(session)
+    except Refused as refusal:
+        overview = _read_nodes(session) if refusal.kind == "no_manager" else None
+        if not overview or (name and not overview.knows(name)):
+            raise
+        session.warn(
+            f"warning: {refusal.message}",
+            "names, stacks and replicated apps need the swarm, and are left out: see `rpiomega status`",
+        )
+        return overview
+
+
+def _read_nodes(session: Session) -> SwarmOverview | None:
+    """Return an overview of the apps that are assigned to the nodes that respond; None if there are none."""
+    remotes: dict[str, Remote] = {}
+    claims: dict[str, dict[str, AppState]] = {}
+
+    def query(row: Row) -> None:
+        node = session.node(row.name, row, wait=0)
+        for app, state in node.query(read_apps, []).items():
+            if state.is_assigned:
+                claims.setdefault(app, {})[row.name] = state
+        remotes[row.name] = node.remote
+
+    session.run(session.site.home_nodes, query, quiet=True)
+    nodes = {name: NodeDetails(session.site.nodes[name].address, down=False, data={}) for name in remotes}
+    services = {}
+    for app, states in sorted(claims.items()):
+        if len(states) > 1:
+            session.warn(
+                f"warning: {app} is on {report.node_list(sorted(states))}; only the swarm knows which is right"
+            )
+            continue
+        [(node, state)] = states.items()
+        nodes[node].data[naming.label_of(app)] = HERE
+        supervisor = Service(running=0, desired=1, stack=app, app_services=sorted(state.services))
+        services[app] = ServiceDetails(supervisor, tasks=[], tty=False)
+    if not services:
+        return None
+    return SwarmOverview(session.site, remotes[min(remotes)], services, nodes, is_from_nodes=True)
+
+
 def rows(
     session: Session, swarm: SwarmOverview, name: str | None = None, with_system: bool = False
 ) -> list[dict[str, Any]]:
@@ -213,7 +276,8 @@ def rows(
             pools[row.name] = outcomes[read_pool].result or PoolState()
 
     up = swarm.node_names(node_id for node_id, node in swarm.nodes.items() if not node.down)
-    if nodes := {*apps.values()} & {*up}:
+    # A node at home also runs its apps while it cannot reach the swarm.
+    if nodes := {*apps.values()} & {*up, *swarm.site.home_nodes}:
         session.run(nodes, query, quiet=True)
     app_rows = [_app_row(swarm, app, node, states.get(node)) for app, node in apps.items()]
     for row, (app, node) in zip(app_rows, apps.items()):
@@ -332,7 +396,7 @@ def logs(session: Session, name: str, options: Sequence[str], follow: bool) -> G
     :param options: of ``docker service logs`` and ``docker compose logs``
     :raises Refused: ``incomplete_logs``; ``not_deployed``: the first deployment has ended without a container
     """
-    swarm = read_swarm_with_new_apps(session)
+    swarm = read_swarm_or_nodes(session, name)
     if follow:
         options = [*options, "--follow"]
     supervised = swarm.supervised_by(name)
@@ -541,7 +605,7 @@ def run(session: Session, app: str, service: str, command: Sequence[str], user: 
 
 def control(session: Session, action: str, name: str, services: Sequence[str], timeout: float) -> None:
     """Stop, start or restart an app or some of its services, or restart those of a stack."""
-    swarm = read_swarm(session)
+    swarm = read_swarm_or_nodes(session, name, read_swarm)
     if name in swarm.stacks:
         if action != "restart":
             raise BadInput(f"{name} is a stack", "deploy it with `replicas: 0`, or remove it with `rpiomega rm`")
@@ -566,9 +630,20 @@ def _locked_app(
 ) -> Iterator[str]:
     """Call `lock.hold_unless_master_down`, and yield the app's node."""
     with lock.hold_unless_master_down(session, app, timeout, shared) as is_locked:
-        if is_locked:  # the command before may have moved or removed the app
+        if is_locked and not swarm.is_from_nodes:  # the command before may have moved or removed the app
             swarm = read_swarm(session)
-        yield swarm.placement.app_node(app)
+        yield _node_of(session, swarm.placement, app)
+
+
+def _node_of(session: Session, placement: Placement, app: str) -> str:
+    """Like `Placement.app_node`, but accept a node that responds and runs the app without reaching the swarm."""
+    holder = placement.holder(app)
+    if holder in session.site.home_nodes and placement.is_down(holder):
+        with contextlib.suppress(NodeError):
+            state = session.node(holder, wait=0).query(read_state, app)
+            if state and state.is_assigned:
+                return holder
+    return placement.app_node(app)
 
 
 def _app_service(swarm: SwarmOverview, app: str, service: str) -> str:

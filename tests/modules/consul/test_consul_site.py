@@ -19,6 +19,7 @@ from omega.consul import client as consul_client
 from omega.consul import lock as consul_lock
 from omega.consul import servers as consul_servers
 from omega.consul import tokens as consul_tokens
+from omega.core import consul_agent
 from omega.monitoring import consul_health
 
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(bool(missing()), reason=missing())]
@@ -135,6 +136,14 @@ def test_without_a_token_a_worker_reads_only_what_dns_exposes(site):
         lambda: anonymous.request("put", "/v1/agent/leave"),
     ):
         assert refusal(write).kind == "denied"
+
+
+def test_a_node_without_a_token_learns_where_the_apps_belong(site):
+    for key in (consul_agent.DATA_HOLDERS, consul_agent.DEPLOYMENTS + "shop"):
+        site["pi2"].client().put(key, {"some": "value"})
+        assert site["pi4"].client(False).get(key).document() == {"some": "value"}
+        assert refusal(lambda key=key: site["pi4"].client().put(key, b"forged")).kind == "denied"
+        site["pi2"].client().delete(key)
 
 
 def _ask(client, path):

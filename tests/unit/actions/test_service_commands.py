@@ -11,6 +11,8 @@ import sys
 import pytest
 from click.testing import CliRunner
 
+from omega.apps import naming
+from omega.apps.node import control
 from omega.apps.node.sealed.copies import states as read_copies
 from omega.apps.records.in_progress import DeploymentProgress
 from omega.apps.state import RUNNING, AppState, ServiceState
@@ -200,6 +202,40 @@ def test_a_worker_can_neither_invent_nor_claim_a_new_app(manager, listed):
     apps = {row["name"]: (row["nodes"], row["running"]) for row in rows if row["kind"] == "app"}
     assert apps == {"vault": (["m"], 0), "game": (["w"], 1)}
     assert invoke("logs", "vault").stdout.startswith("192.168.1.10 ")
+
+
+@pytest.fixture
+def without_swarm(manager):
+    """No manager has a leader. The app shop is on w, and has a former copy on n; m and o both claim blog."""
+    former = AppState(services={"main": ServiceState(RUNNING)})
+    assigned = dataclasses.replace(former, is_assigned=True)
+    apps = {"w": {"shop": assigned}, "n": {"shop": former}, "m": {"blog": assigned}, "o": {"blog": assigned}}
+    manager.answers[list_swarm_services] = NodeError("no leader")
+    manager.answers[read_apps] = lambda node, _: apps.get(node.remote.name, {})
+    return manager
+
+
+def test_without_a_swarm_ps_and_logs_find_an_app_on_its_node(without_swarm):
+    rows = json.loads(invoke("ps", "--json").stdout)
+    assert [(row["name"], row["nodes"], row["running"]) for row in rows] == [("shop", ["w"], 1)]
+    assert invoke("logs", "shop").stdout.startswith("192.168.1.13 ")
+
+
+@pytest.mark.parametrize("words", ["start blog", "logs some_stack", "exec shop main"])
+def test_without_a_swarm_no_command_guesses_a_node_or_sends_it_input(without_swarm, words):
+    assert invoke(*words.split()).exception.__cause__.kind == "no_manager"
+
+
+@pytest.mark.parametrize("is_assigned", [True, False])
+def test_a_node_that_the_swarm_has_lost_starts_only_its_own_app(manager, listed, monkeypatch, is_assigned):
+    monkeypatch.setattr(services.lock, "master_responds", lambda session: False)
+    listed.services["vault"] = ServiceDetails(Service(0, 1, stack="vault", app_services=["main"]), [], tty=False)
+    listed.nodes["id-off-line"].data[naming.label_of("vault")] = "here"
+    started = []
+    manager.answers[control.read_state] = AppState(is_assigned=is_assigned)
+    manager.answers[control.start] = lambda node, _: started.append(node.remote.name)
+    invoke("start", "vault")
+    assert started == (["off-line"] if is_assigned else [])
 
 
 def test_a_master_that_is_no_manager_reports_the_new_apps(manager, tmp_path):

@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Any
 
 from omega.apps.naming import SERVICE_LABEL
-from omega.apps.node import journal, requirements, runtime, sockets, start_failure
+from omega.apps.node import assignment, journal, requirements, runtime, sockets, start_failure
 from omega.apps.node.address import claims
 from omega.apps.node.images import image_versions, tag_history
 from omega.apps.node.runtime import App
@@ -50,6 +50,7 @@ def _state_without_data(app: App, version: AppVersion) -> AppState:
         phase=journal.phase(app.name),
         address=version.address,
         is_replicated=bool(version.replicate),
+        is_assigned=assignment.is_remembered(app.name),
     )
 
 
@@ -65,6 +66,7 @@ def _full_state(app: App, version: AppVersion) -> AppState:
         is_outdated=tag_history.is_outdated(version),
         address=version.address,
         is_replicated=bool(version.replicate),
+        is_assigned=assignment.is_remembered(app.name),
     )
     entry = journal.read(app.name)
     if entry and (unusable := journal.unusable_data(app.name)):

@@ -10,7 +10,7 @@ from __future__ import annotations
 import threading
 import time
 
-from omega.apps.node import departure, journal, release, runtime
+from omega.apps.node import autostart, departure, journal, release
 from omega.apps.node.runtime import App
 from omega.core import job
 from omega.core.errors import Cancelled, Failure
@@ -28,16 +28,14 @@ def attempt(name: str) -> None:
         time.sleep(seconds)
 
     app = App(name, sleep)
-    # Swarm decides where an app runs: not on a drained node, and nowhere after `rm`.
-    is_supervised = any(container["State"] == "running" for container in runtime.supervisors(name))
     if app.is_locked() or app.is_lock_wanted() or departure.is_in_progress(name):
         return
-    if not is_supervised and journal.phase(name) not in journal.RENAMING:
+    if journal.phase(name) not in journal.RENAMING and not _may_run(app):
         return
     with app.locked(wait=False):
         release.finish_renames(app)
         entry = journal.read(name)
-        if not entry or not is_supervised or departure.is_in_progress(name):
+        if not entry or not _may_run(app) or departure.is_in_progress(name):
             return
         if entry.phase == journal.LEAVING:
             _log(name, "a boot has ended its move, and it stays on this node")
@@ -47,6 +45,13 @@ def attempt(name: str) -> None:
         _log(name, f"{result.error}; {result.outcome}" if result.error else "the new version is ready")
         if journal.phase(name) and not result.is_active:
             raise Failure("the rollback will be tried again")
+
+
+def _may_run(app: App) -> bool:
+    """An app runs neither on a drained node nor after `rm`. Only Swarm knows how a move has ended."""
+    if app.is_supervised():
+        return True
+    return autostart.is_in_charge(app) and journal.phase(app.name) != journal.LEAVING
 
 
 def _finish(name: str) -> None:

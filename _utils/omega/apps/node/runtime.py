@@ -119,10 +119,14 @@ def is_routed(supervisor: dict[str, Any]) -> bool:
     return bool(supervisor["HostConfig"]["NetworkMode"] != "host")
 
 
+def app_names() -> list[str]:
+    """Return the apps that may have a version on this node."""
+    return sorted(os.listdir(layout.APP_VERSIONS)) if os.path.isdir(layout.APP_VERSIONS) else []
+
+
 def versions() -> list[AppVersion]:
     """Return the installed version of each app on this node."""
-    names = sorted(os.listdir(layout.APP_VERSIONS)) if os.path.isdir(layout.APP_VERSIONS) else []
-    return [version for name in names if (version := App(name).installed())]
+    return [version for name in app_names() if (version := App(name).installed())]
 
 
 def absent_disk(path: str, recorded: str = "") -> str:
@@ -196,6 +200,10 @@ class App:
     def is_lock_wanted(self) -> bool:
         """Return whether a process waits for the app's lock."""
         return files.locked(f"{self.runtime}/lock.wanted")
+
+    def is_supervised(self) -> bool:
+        """Return whether a supervisor of the app runs on this node."""
+        return any(container["State"] == "running" for container in supervisors(self.name))
 
     def is_leased(self) -> bool:
         """Return whether this node is the primary of a replicated app, with its data in the app's folder."""

@@ -11,9 +11,10 @@ import os
 import signal
 import sys
 import time
+from collections.abc import Callable
 
 from omega.apps import naming, validation
-from omega.apps.node import journal, requirements, runtime, start_failure
+from omega.apps.node import assignment, journal, requirements, runtime, start_failure
 from omega.apps.node.address import claims
 from omega.apps.node.runtime import App, AppError
 from omega.apps.node.sealed import copies
@@ -61,8 +62,12 @@ def log(text: str) -> None:
     print(text, file=sys.stderr, flush=True)
 
 
-def start(app: App) -> AppVersion:
-    """Start the app's installed version, and return it. After a failure, record the cause and try again."""
+def start(app: App, pause: Callable[[float], object] = time.sleep) -> AppVersion:
+    """
+    Start the app's installed version, and return it. After a failure, record the cause and try again.
+
+    :param pause: sleeps between two attempts, and may raise to give up
+    """
     interval = POLL_INTERVAL
     reported = ""
     requirements.set_idle(app.name, False)
@@ -78,7 +83,7 @@ def start(app: App) -> AppVersion:
         # A deployment that repairs the app deletes the file.
         deadline = time.monotonic() + interval
         while time.monotonic() < deadline and os.path.exists(app.error_file):
-            time.sleep(0.2)
+            pause(0.2)
 
 
 def _next_interval(error: Failure, interval: int) -> int:
@@ -161,8 +166,14 @@ def stop(app: App) -> None:
         return
     with app.locked():
         if version := app.installed():
-            app.stop(version)
-            requirements.set_idle(app.name, True)
+            stop_for_good(app, version)
+
+
+def stop_for_good(app: App, version: AppVersion) -> None:
+    """Stop an app, so that only a supervisor starts it on this node again. The caller holds the lock."""
+    app.stop(version)
+    requirements.set_idle(app.name, True)
+    assignment.forget(app.name)
 
 
 def main(action: str, name: str) -> None:
@@ -174,6 +185,10 @@ def main(action: str, name: str) -> None:
             _forward_to_copy(app)
     elif action == "start":
         version = start(app)
+        if version.replicate:
+            assignment.forget(name)
+        else:
+            assignment.remember(name)
         print(_own_proxy_configuration(version), end="")
     else:
         stop(app)

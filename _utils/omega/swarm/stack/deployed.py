@@ -21,13 +21,13 @@ from typing import TYPE_CHECKING, Any
 
 from omega.apps.records import record_store
 from omega.apps.records.record_store import DeploymentRecord
-from omega.core import built_images, job, process, routes, service_data
+from omega.core import built_images, consul_agent, job, process, routes, service_data
 from omega.core.dockerd import STACK_NAME
 from omega.core.errors import Failure
 from omega.core.polling import until
 from omega.swarm.api import Engine, SwarmError
 from omega.swarm.data_labels import Peers
-from omega.swarm.record import PREFIX, SwarmStore
+from omega.swarm.record import SwarmStore
 from omega.swarm.stack import built
 from omega.swarm.stack.data_guard import AppGuard
 from omega.swarm.stack.run import StackDeployment, StackOperation, StackRemoval
@@ -37,7 +37,7 @@ from omega.swarm.waits import RETRY_TIMEOUT, retried
 if TYPE_CHECKING:
     from omega.consul.lock import Lock
 
-COMMITS = PREFIX + "deployed/"
+COMMITS = consul_agent.DEPLOYMENTS
 COMMIT_TIMEOUT = 60  # seconds for the workstation to save the record
 SUPERVISOR_TIMEOUT = 300  # seconds; the timeout in an app's record is for its own services
 LOG_LINES = 20

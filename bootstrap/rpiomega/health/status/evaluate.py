@@ -73,9 +73,9 @@ def _switch_on_hint(cluster: ClusterView) -> str:
     if cluster.swarm_leader or not off or missing <= 0:
         return ""
     if len(off) == missing:
-        return f"switch {' and '.join(off)} on; the apps then start by themselves"
+        return f"switch {' and '.join(off)} on; the rest then returns by itself"
     number = "another manager" if missing == 1 else f"{missing} managers"
-    return f"switch {number} on: {' or '.join(off)}; the apps then start by themselves"
+    return f"switch {number} on: {' or '.join(off)}; the rest then returns by itself"
 
 
 def _with_causes(findings: list[Finding], offline: Collection[str]) -> list[Finding]:
