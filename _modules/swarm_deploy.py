@@ -21,7 +21,7 @@ def __virtual__():
 @execution.errors
 def deploy_stack(name, record, test=False, wait=True):
     """
-    Deploy a new version of a stack, and roll back unless it becomes healthy.
+    Deploy a new version of a stack, or the supervisor of an app, and roll back unless it becomes healthy.
 
     Only `rpiomega deploy` calls this: it keeps the record out of the job cache, and saves it on the master when asked.
 

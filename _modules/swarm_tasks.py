@@ -13,7 +13,7 @@ from omega.site import nodes as site_nodes
 from omega.swarm import confinement, data_labels, minion, owner
 from omega.swarm import maintenance as swarm_maintenance
 from omega.swarm.nodes.labels import ACTIVE, HELD, MAINTENANCE, MEMBER, REMOTE
-from omega.swarm.stack import deployed
+from omega.swarm.stack import commits
 from omega.swarm.stack.tasks import restart_stopped
 
 __virtualname__ = "swarm"
@@ -156,7 +156,7 @@ def end_maintenance():
             __salt__["swarm.reconcile_nodes"]()
         if engine.local().control:
             data_labels.confirm(engine, store, data_labels.Peers(__opts__, __salt__))
-            for stack in sorted({*salt_pillar.stack_records(__pillar__), *deployed.names(store)}):
+            for stack in sorted({*salt_pillar.stack_records(__pillar__), *commits.names(store)}):
                 restart_stopped(engine, stack, SERVER_LIFETIME)
     finally:  # a service that cannot be restarted must not keep a node in maintenance
         ended = swarm_maintenance.end_due(engine, store)

@@ -47,7 +47,7 @@ def stack(
         a file on the master (`salt://a/b.yml` or `a/b.yml`), or inline content as a mapping. Relative paths start at
         the first file's directory (for inline content, at the file server's root), and referenced files are fetched.
         Relative bind mounts (`./html:/x`) are rejected. Default: the record that `rpiomega deploy` has saved on the
-        master, which also replaces the other arguments
+        master, which also replaces the other arguments. For an app, that is the service of its supervisor
     :param env: values for `${NAME}` in the files; redacted in the result
     :param prune: remove services that are no longer in the files
     :param resolve_image: when to resolve an image's digest at the registry: `always`, `changed` or `never`
@@ -76,7 +76,7 @@ def stack(
         peers = data_labels.Peers(__opts__, __salt__)
         record = salt_pillar.stack_records(__pillar__).get(name)
         if compose is None and record:
-            return deployed.RecordDeployment(engine, store, name, deployed.parse(name, record), peers, site)
+            return deployed.deployment_of(engine, store, name, deployed.parse(name, record), peers, site)
         _refuse_deployed(name)
         return stack_run.StackDeployment(engine, store, name, compose, _fetch, peers, site=site, **options)
 

@@ -126,7 +126,7 @@ class Ledger:
         cluster.wait(f"https://{self.name}.local", lambda: ingress.get(*route))
         installed = AppVersion.from_text(cluster.on(node, f"cat {App(self.name).version_file}"))
         record = cluster.on(MASTER, f"cat {record_store.path(layout.SECRETS, self.name)}")
-        assert record_store.DeploymentRecord.from_text(record).version.id == installed.id, self.name
+        assert record_store.parse(record).version.id == installed.id, self.name
         assert installed.services["web"]["image"].endswith(self.repository.digests[self.release]), self.name
 
 

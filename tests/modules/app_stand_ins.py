@@ -1,17 +1,18 @@
 """Stand-ins for what `app_site` lacks: Salt and the backups. test_swarm_stack*.py and test_backup_*.py test those."""
 
-import json
+import contextlib
 import time
 from dataclasses import asdict, dataclass
 
 from omega.apps import naming
 from omega.apps.node import runtime
+from omega.apps.records import record_store, supervisor_service
 from omega.apps.records.placement_history import AppBackup
-from omega.apps.records.record_store import DeploymentRecord
 from omega.apps.trees import Tree
 from omega.apps.version import AppVersion
 from omega.core import layout
 from omega.core.dockerd import STACK_NAME
+from omega.swarm.api import Engine
 from rpiomega.backup import runs
 from rpiomega.errors import CallError, NodeError
 from rpiomega.remote.node import Node
@@ -21,7 +22,7 @@ CALL_OPTIONS = ("local", "detach", "timeout", "cleanup", "read_only")
 
 
 class Salt:
-    """A stand-in for `Node.call`. It deploys the supervisor with `docker stack deploy`, unless it `refuses`."""
+    """A stand-in for `Node.call`. It creates the supervisor's service without routes or a lock, unless it `refuses`."""
 
     def __init__(self, site):
         self.site = site
@@ -48,12 +49,18 @@ class Salt:
         if self.refuses:
             return {"error": "the stand-in refuses", "outcome": "nothing was changed", "logs": {}}
         if not test:
-            stack = DeploymentRecord.from_text(record).compose
-            self.site.master.run(f"docker stack deploy --resolve-image never -c - {name}", json.dumps(stack))
+            self._send(supervisor_service.spec(record_store.parse(record)))
             if wait:
                 self.site.wait_supervised(name)
             node.on_event(COMMIT)
         return {"changes": {}, "warnings": [], "services": {}}
+
+    def _send(self, spec):
+        with contextlib.closing(Engine(self.site.master.daemon.base_url)) as engine:
+            if any(service["Spec"]["Name"] == spec["Name"] for service in engine.services()):
+                engine.update_service(spec["Name"], lambda _: spec)
+            else:
+                engine.create_service(spec)
 
     def _remove_stack(self, node, name, timeout=300, test=False):
         label = f"{STACK_NAME}={name}"

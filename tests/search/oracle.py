@@ -256,7 +256,8 @@ class Oracle:
         """Return what an app has now."""
         containers = [engine.containers[app] for engine in self.world.engines.values() if app in engine.containers]
         grants = {"socket" for item in containers for mount in item["Mounts"] if mount["Source"] == SOCKET}
-        if '"public": true' in json.dumps(self.world.swarm.supervisors.get(app)):
+        record = self.world.swarm.supervisors.get(app)
+        if record and any(entry.get("public") for entry in record.routes.entries):
             grants.add("public")
         return grants
 

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 from urllib.parse import parse_qs, unquote
 
 from omega.apps import naming
+from omega.apps.records import supervisor_service
 from omega.core import layout
 from omega.core.local_api import Response
 from tests.search import power
@@ -20,7 +21,7 @@ class Swarm:
 
     addresses: dict
     labels: dict = field(default_factory=dict)  # {node: its labels}
-    supervisors: dict = field(default_factory=dict)  # {app: the Compose file of its stack}
+    supervisors: dict = field(default_factory=dict)  # {app: the record from which its service was created}
     tags: dict = field(default_factory=dict)  # {image: its current digest}
 
     def holder(self, app):
@@ -39,20 +40,10 @@ class Swarm:
         ]
 
     def services(self):
-        return [{"ID": app, "Spec": self._spec(app)} for app in self.supervisors]
+        return [{"ID": app, "Spec": supervisor_service.spec(record)} for app, record in self.supervisors.items()]
 
     def tasks(self):
         return [{"ServiceID": app, "NodeID": self.holder(app)} for app in self.supervisors]
-
-    def _spec(self, app):
-        service = self.supervisors[app]["services"][naming.SUPERVISOR]
-        mounts = [{"Type": "bind", "Source": naming.folder_of(app), "Target": "/data"}]
-        task = {
-            "ContainerSpec": {"Mounts": mounts, "Labels": service["labels"]},
-            "Placement": {"Constraints": service["deploy"]["placement"]["constraints"]},
-        }
-        labels = {**service["deploy"]["labels"], "com.docker.stack.namespace": app}
-        return {"Name": f"{app}_supervisor", "Labels": labels, "Mode": {"Replicated": {}}, "TaskTemplate": task}
 
 
 class Engine:

@@ -8,7 +8,6 @@ from unittest import mock
 
 from omega.apps.node.transfer import rsync
 from omega.apps.records import in_progress, record_store
-from omega.apps.records.record_store import DeploymentRecord
 from omega.core import execution, job, layout, rpc
 from omega.core.errors import Cancelled, Failure, NodeError, Refused
 from omega.plans.transport import Transport
@@ -112,7 +111,7 @@ class WorldTransport(Transport):
         world = self._world
         existed = name in world.swarm.supervisors
         power.step(f"deploy the supervisor of {name}")
-        world.swarm.supervisors[name] = DeploymentRecord.from_text(record).compose
+        world.swarm.supervisors[name] = record_store.parse(record)
         world.run_daemons()
         try:
             if wait and not world.tasks.get((world.swarm.holder(name), name)):
@@ -124,7 +123,7 @@ class WorldTransport(Transport):
             if not existed:
                 del world.swarm.supervisors[name]
             elif recorded:
-                world.swarm.supervisors[name] = recorded.compose
+                world.swarm.supervisors[name] = recorded
             return {"error": str(error), "outcome": "rolled back", "logs": {}}
         return {"changes": {}, "warnings": [], "services": {}}
 

@@ -24,11 +24,11 @@ from omega.apps.node.transfer.directory import DirectoryState
 from omega.apps.node.transfer.tree import Changes, Checksum
 from omega.apps.records import history
 from omega.apps.records.placement_history import AppBackup
-from omega.apps.records.record_store import DeploymentRecord
+from omega.apps.records.record_store import AppRecord, AppRoutes
 from omega.apps.state import RUNNING, STOPPED, AppState, ServiceState
 from omega.apps.trees import Tree
 from omega.apps.version import AppVersion, Forward
-from omega.core import routes, service_data
+from omega.core import service_data
 from omega.core.errors import Failure
 from omega.core.urls import Answer
 from omega.plans.cluster import Cluster, SiteFacts
@@ -64,15 +64,15 @@ def version_of(image=OLD, mounts=None, **fields):
     if mounts is None:
         mounts = [bind(f"{FOLDER}/db"), bind(PHOTOS)]
     service = {"image": image, "labels": {}, "volumes": mounts, "environment": {"PASSWORD": "hunter2"}}
+    service["network_mode"] = "host"
     compose = {"name": APP, "services": {"web": service}, "volumes": {}, "networks": {}}
     return AppVersion(compose, forwards=[Forward("web", 80)], **fields).with_images({}, {})
 
 
 def record_of(version, route="shop", node="a", **fields):
     entry = {"name": route, "port": naming.FIRST_FORWARD_PORT}
-    stack = {"services": {naming.SUPERVISOR: {routes.EXTENSION: [entry], "deploy": {"labels": {}}}}}
     images = {TAG: version.images[0]}
-    return DeploymentRecord(1.0, TIMEOUT, False, stack, {}, [], images=images, version=version, node=node, **fields)
+    return AppRecord(1.0, TIMEOUT, images=images, version=version, node=node, routes=AppRoutes({}, [entry]), **fields)
 
 
 @dataclass(frozen=True)
@@ -179,7 +179,7 @@ class SimulatedCluster(Cluster):
         self.logs = []
         if record:
             self._store(record)
-            self.supervisor = record.compose
+            self.supervisor = record.routes
             self.labels[naming.label_of(APP)] = record.node
             self.nodes[record.node].installed = record.version
             self._start(self.nodes[record.node])
@@ -233,7 +233,7 @@ class SimulatedCluster(Cluster):
 
     def _store(self, record):
         self.record = record
-        if record.version:
+        if isinstance(record, AppRecord):
             self.history[record.version.id] = record
 
     # -- Cluster -------------------------------------------------------------------------------------------
@@ -297,6 +297,9 @@ class SimulatedCluster(Cluster):
     def read_record(self, name):
         return self._perform("m", "read_record", lambda: self.record)
 
+    def read_app_records(self):
+        return self._perform("m", "read_record", super().read_app_records)
+
     def save_earlier_record(self, app, record):
         self._perform("m", "save_earlier_record", lambda: self.history.update({record.version.id: record}))
 
@@ -334,7 +337,7 @@ class SimulatedCluster(Cluster):
     def deploy_supervisor(self, app, record, wait):
         def effect():
             self._store(record)
-            self.supervisor = record.compose
+            self.supervisor = record.routes
 
         self._perform("m", "deploy_supervisor" if wait else "submit_supervisor", effect)
 

@@ -7,14 +7,13 @@ Labels: https://doc.traefik.io/traefik/reference/routing-configuration/other-pro
 
 from __future__ import annotations
 
-import copy
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Any
 
 from omega.apps import naming
-from omega.apps.records.record_store import DeploymentRecord
+from omega.apps.records import supervisor_service
+from omega.apps.records.record_store import AppRecord, AppRoutes, DeploymentRecord
 from omega.core import routes
 
 _LABEL = re.compile(r"traefik\.(http|tcp)\.(router|service|middleware)s\.([^.]+)\.(.+)")
@@ -78,18 +77,15 @@ def widened(name: str, current: DeploymentRecord | None, target: DeploymentRecor
     return hosts
 
 
-def with_private_routes(stack: dict[str, Any]) -> dict[str, Any]:
-    """Return a copy of a supervisor's stack in which no route answers the Internet."""
-    stack = copy.deepcopy(stack)
-    supervisor = stack["services"][naming.SUPERVISOR]
-    for entry in supervisor.get(routes.EXTENSION, []):
-        entry.pop("public", None)
-    labels = supervisor["deploy"]["labels"]
+def made_private(app_routes: AppRoutes) -> AppRoutes:
+    """Return the same routes, of which none answers the Internet."""
+    entries = [{key: value for key, value in entry.items() if key != "public"} for entry in app_routes.entries]
+    labels = dict(app_routes.labels)
     for key, value in labels.items():
         if key.lower().endswith(".entrypoints"):
             names = [routes.PUBLIC_ENTRY_POINTS.get(name, name) for name in routes.entry_point_names(value)]
             labels[key] = ",".join(names)
-    return stack
+    return AppRoutes(labels, entries)
 
 
 def _at_host(routers: set[_PublicRouter], host: str) -> set[_PublicRouter]:
@@ -125,12 +121,8 @@ def _public_routers(name: str, record: DeploymentRecord) -> Iterator[_PublicRout
 
 
 def _read_definitions(name: str, record: DeploymentRecord) -> _Definitions:
-    """Merge the labels in the order of `omega.swarm.stack.routing`."""
     definitions: _Definitions = {}
-    for holder, service in record.compose.get("services", {}).items():
-        labels = dict(service.get("labels", {}))
-        labels |= routes.extension_labels(f"{name}_{holder}", routes.entries(service.get(routes.EXTENSION, [])), [""])
-        labels |= service.get("deploy", {}).get("labels", {})
+    for holder, labels in _labels_by_service(name, record).items():
         if routes.is_disabled(labels):
             continue
         for key, value in labels.items():
@@ -141,9 +133,21 @@ def _read_definitions(name: str, record: DeploymentRecord) -> _Definitions:
     return definitions
 
 
+def _labels_by_service(name: str, record: DeploymentRecord) -> dict[str, dict[str, str]]:
+    """Return the labels of each Swarm service, merged in the order of `omega.swarm.stack.routing`."""
+    if isinstance(record, AppRecord):
+        expanded = routes.extension_labels(supervisor_service.name_of(name), record.routes.entries, [""])
+        return {naming.SUPERVISOR: expanded | record.routes.labels}
+    found = {}
+    for holder, service in record.services.items():
+        expanded = routes.extension_labels(f"{name}_{holder}", routes.entries(service.get(routes.EXTENSION, [])), [""])
+        found[holder] = service.get("labels", {}) | expanded | service.get("deploy", {}).get("labels", {})
+    return found
+
+
 def _destination(record: DeploymentRecord, holder: str, port: str) -> str:
     """Return SERVICE:PORT. The same port of a supervisor may lead elsewhere in each version."""
-    forwards = record.version.forwards if record.version else []
+    forwards = record.version.forwards if isinstance(record, AppRecord) else []
     for number, forward in enumerate(forwards, naming.FIRST_FORWARD_PORT):
         if str(number) == port:
             return f"{forward.service}:{forward.port}"

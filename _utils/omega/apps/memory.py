@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from omega.apps.node.placement import Placement
-from omega.apps.records.record_store import DeploymentRecord
+from omega.apps.records.record_store import AppRecord
 from omega.apps.version import AppVersion
 from omega.core import units
 
@@ -27,11 +27,11 @@ class MemoryDemand:
     others: Mapping[str, int] = field(default_factory=dict)
 
     @classmethod
-    def of(cls, version: AppVersion, placement: Placement, records: Mapping[str, DeploymentRecord]) -> MemoryDemand:
+    def of(cls, version: AppVersion, placement: Placement, records: Mapping[str, AppRecord]) -> MemoryDemand:
         """Return the demand of a version. That of the other apps comes from the master's `records`."""
         others: dict[str, int] = {}
         for name, record in records.items():
-            if record.version and name != version.name:
+            if name != version.name:
                 node = placement.holder(name) or record.node
                 others[node] = others.get(node, 0) + needed_by(record.version)
         return cls(needed_by(version), others)

@@ -15,7 +15,7 @@ from typing import NamedTuple
 from omega.apps import exposure, mounts, naming, ownership
 from omega.apps.mounts import Mount
 from omega.apps.ownership import Claim
-from omega.apps.records.record_store import PUBLIC_PERMISSION, DeploymentRecord
+from omega.apps.records.record_store import PUBLIC_PERMISSION, AppRecord, DeploymentRecord
 from omega.core import routes
 
 ROOT = "root"  # begins the effect of a permission that gives control of the node
@@ -53,13 +53,13 @@ class Footprint:
         """Return the footprint of a record; an empty one for None."""
         if not record:
             return cls(name, [], [], [])
-        compose = record.version.compose if record.version else record.compose
+        compose = record.version.compose if isinstance(record, AppRecord) else record.compose
         resources = set()
         for kind in SHARING_EFFECTS:
             resources |= {f"{kind}:{item['name']}" for item in compose.get(f"{kind}s", {}).values() if "name" in item}
         resources -= {"network:host", f"network:{routes.NETWORK}"}  # a permission of its own; replaced
         mounted = mounts.of_compose(compose)
-        if record.version:
+        if isinstance(record, AppRecord):
             claims = ownership.claims_of(record.version)
         else:
             claims = [Claim(item.path, name, ownership.OWN) for item in mounted if item.writable and not item.is_system]

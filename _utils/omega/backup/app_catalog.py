@@ -45,8 +45,7 @@ class AppCatalog:
             self._targets[name] = current | repositories.all_repositories(folder, program, "retired", name)
         self._secrets = secrets
         self._nodes = GenerationRecord.load(os.path.join(secrets, "backup")).nodes
-        records = record_store.parse_all(record_store.read_all(secrets))
-        self._records = {name: record for name, record in records.items() if record.version}
+        self._records = record_store.read_apps(secrets)
         self._listed: dict[str, list[dict[str, Any]]] = {}
 
     def repository(self, name: str, target: str) -> Repository:
@@ -59,18 +58,18 @@ class AppCatalog:
         """Return the current version of an app."""
         if app not in self._records:
             raise BadInput(f"the master has no record of {app}", "deploy it on any node, then restore it")
-        return self._records[app].app_version
+        return self._records[app].version
 
     def earlier_versions(self, app: str) -> dict[str, AppVersion]:
         """Return the versions in an app's history by their IDs."""
         ids = map(os.path.basename, glob.glob(record_store.history_path(self._secrets, app, "*")))
         records = {name: record_store.read_earlier(self._secrets, app, name) for name in ids}
-        return {name: record.app_version for name, record in records.items() if record}
+        return {name: record.version for name, record in records.items() if record}
 
     def volumes(self, app: str) -> list[str]:
         """Return `AppVersion.backed_up_volumes`; of an app that was removed, only its folder."""
         if app in self._records:
-            return self._records[app].app_version.backed_up_volumes()
+            return self._records[app].version.backed_up_volumes()
         return [naming.folder_of(app)]
 
     def backups(self, app: str, source: str = "") -> list[AppBackup]:

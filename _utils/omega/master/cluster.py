@@ -89,7 +89,7 @@ class PlanRunner:
 
     def update(self, names: Sequence[str], options: UpdateOptions) -> dict[str, AppOutcome]:
         """Update these apps, or all, one after the other. Raise BadInput for a name that is no app."""
-        apps = [name for name, record in self.cluster.read_records().items() if record.version]
+        apps = list(self.cluster.read_app_records())
         for name in names:
             if name not in apps:
                 hint = "`salt '*' app.list` lists them; for a stack: rpiomega update"

@@ -51,13 +51,13 @@ class Attempt(Operation):
         return note
 
     def _record(self, cluster: Cluster, outcome: str) -> None:
-        version = self.release.record.app_version
+        version = self.release.record.version
         pins = {name: service["image"] for name, service in version.services.items()}
         names = {name: image_versions.describe(pin, images.version_of(pin, self.images)) for name, pin in pins.items()}
         entry = history.HistoryEntry(0, self.release.attempt, self.origin, outcome, version.id, pins, names)
         deployed = self.release.deployed
         try:
-            cluster.add_to_history(version.name, entry, deployed.app_version.id if deployed else "")
+            cluster.add_to_history(version.name, entry, deployed.version.id if deployed else "")
         except Failure as error:  # no reason to undo a version that works
             cluster.warn(f"warning: `rpiomega history {version.name}` will be incomplete: {error}")
 

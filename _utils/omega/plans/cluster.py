@@ -11,7 +11,7 @@ from omega.apps.node import control, crashes, placement
 from omega.apps.node.placement import Placement
 from omega.apps.node.replicas import Replicas
 from omega.apps.records import history, record_store
-from omega.apps.records.record_store import DeploymentRecord
+from omega.apps.records.record_store import AppRecord, DeploymentRecord
 from omega.core import layout, rpc
 from omega.core.errors import BadInput, Failure, Refused
 from omega.plans import backup_summary, permission_summary
@@ -200,15 +200,19 @@ class Cluster:
         """Return the record of an app or stack; None if it is absent or damaged."""
         return self.read_records().get(name)
 
+    def read_app_records(self) -> dict[str, AppRecord]:
+        """Return `read_records` without those of stacks."""
+        return record_store.only_apps(self.read_records())
+
     def save_record(self, name: str, record: DeploymentRecord | None) -> None:
         """Replace a record whose Swarm services need no change. None deletes it."""
-        self.call(self.site.master, record_store.save, layout.SECRETS, name, record)
+        self.call(self.site.master, record_store.save, layout.SECRETS, name, record.to_text() if record else None)
 
-    def save_earlier_record(self, app: str, record: DeploymentRecord) -> None:
+    def save_earlier_record(self, app: str, record: AppRecord) -> None:
         """Keep a record for `read_earlier_record`, without making it the current one."""
         self.call(self.site.master, record_store.save_earlier, layout.SECRETS, app, record)
 
-    def read_earlier_record(self, app: str, version_id: str) -> DeploymentRecord | None:
+    def read_earlier_record(self, app: str, version_id: str) -> AppRecord | None:
         """Return the record of an app's version; None if the master no longer has it. The ID is untrusted."""
         return self.query(self.site.master, record_store.read_earlier, layout.SECRETS, app, version_id)
 
@@ -226,7 +230,7 @@ class Cluster:
 
     # -- Swarm services, through a manager's transaction ---------------------------------------------------
 
-    def deploy_supervisor(self, app: str, record: DeploymentRecord, wait: bool) -> None:
+    def deploy_supervisor(self, app: str, record: AppRecord, wait: bool) -> None:
         """Have a manager deploy an app's supervisor, and save the record. `wait`: until the supervisor runs."""
         self.deploy_services(app, record, wait)
 

@@ -15,8 +15,8 @@ from omega.apps.node.images import image_versions, images
 from omega.apps.node.images.images import ImageFacts
 from omega.apps.node.placement import Placement
 from omega.apps.node.preflight import NodeReport
-from omega.apps.records import history
-from omega.apps.records.record_store import DeploymentRecord
+from omega.apps.records import history, supervisor_service
+from omega.apps.records.record_store import AppRecord
 from omega.apps.version import AppVersion
 from omega.core import image_names, units
 from omega.core.errors import Failure, Refused
@@ -47,8 +47,8 @@ class DeployFacts:
 
     site: SiteFacts
     placement: Placement
-    record: DeploymentRecord
-    previous: DeploymentRecord | None
+    record: AppRecord
+    previous: AppRecord | None
     report: NodeReport
     sources: Mapping[str, Path | bytes] = field(default_factory=dict, repr=False)
     started: float | None = None
@@ -59,7 +59,7 @@ class DeployFacts:
     retry: bool = False
     with_backup: bool = True
     proposal: Proposal = field(default_factory=Proposal)
-    removed: DeploymentRecord | None = None
+    removed: AppRecord | None = None
 
     @property
     def is_update(self) -> bool:
@@ -88,10 +88,10 @@ def with_proposal(cluster: Cluster, facts: DeployFacts) -> DeployFacts:
     """Return the facts with the node's way to save the data, if the deployment is an update."""
     if not facts.is_update or not facts.with_backup:
         return facts
-    return replace(facts, proposal=cluster.query(facts.record.node, proposals.for_update, facts.record.app_version))
+    return replace(facts, proposal=cluster.query(facts.record.node, proposals.for_update, facts.record.version))
 
 
-def read_removed(cluster: Cluster, node: str, app: str, report: NodeReport) -> DeploymentRecord | None:
+def read_removed(cluster: Cluster, node: str, app: str, report: NodeReport) -> AppRecord | None:
     """Return the record of the version that wrote the data which `rm` has kept on a node, if there is any."""
     if not report.has_data:
         return None
@@ -102,7 +102,7 @@ def with_removed(cluster: Cluster, facts: DeployFacts) -> DeployFacts:
     """Return the facts with the version that wrote the data which `rm` has kept. Its tags may have moved since."""
     if facts.previous:
         return facts
-    version = facts.record.app_version
+    version = facts.record.version
     node = facts.record.node
     removed = read_removed(cluster, node, version.name, facts.report)
     if not removed:
@@ -114,7 +114,7 @@ def with_removed(cluster: Cluster, facts: DeployFacts) -> DeployFacts:
 
 def plan_deploy(facts: DeployFacts) -> Plan:
     """Return the plan of a deployment. One without changes still starts the services and requests their URLs."""
-    version = facts.record.app_version
+    version = facts.record.version
     app = version.name
     node = facts.record.node
     old = facts.previous.version if facts.previous else None
@@ -123,7 +123,7 @@ def plan_deploy(facts: DeployFacts) -> Plan:
 
     sources = {path: source for path, source in facts.sources.items() if path in facts.report.files_to_send}
     deployed = facts.previous if app in facts.placement.apps else None
-    has_same_routes = deployed is not None and deployed.compose == facts.record.compose
+    has_same_routes = deployed is not None and supervisor_service.is_same(deployed, facts.record)
     is_up_to_date = has_same_routes and facts.report.installed == version.id and not sources and not notes
     release = Release(facts.record, deployed, facts.previous, "is up to date", may_retry=True)
     release.name_search = facts.name_search
@@ -151,9 +151,9 @@ def plan_deploy(facts: DeployFacts) -> Plan:
 
 def _questions(facts: DeployFacts) -> Iterator[Question]:
     previous = facts.previous or facts.removed
-    if not previous or not previous.version:
+    if not previous:
         return
-    for image in facts.record.app_version.images:
+    for image in facts.record.version.images:
         if image_names.digest(image) in previous.version.rejected and not facts.retry:
             name = image_versions.describe(image, images.version_of(image, facts.images))
             hint = "change the project; or to install it again, add --retry"
@@ -200,7 +200,7 @@ def _new_data(old: AppVersion | None, new: AppVersion) -> list[str]:
 
 
 def candidate_nodes(
-    site: SiteFacts, placement: Placement, version: AppVersion, requested: str, others: Mapping[str, DeploymentRecord]
+    site: SiteFacts, placement: Placement, version: AppVersion, requested: str, others: Mapping[str, AppRecord]
 ) -> list[str]:
     """
     Return the nodes among which `best_node` chooses.
@@ -232,10 +232,10 @@ def candidate_nodes(
 
 
 def _node_of_shared_network(
-    placement: Placement, version: AppVersion, requested: str, others: Mapping[str, DeploymentRecord]
+    placement: Placement, version: AppVersion, requested: str, others: Mapping[str, AppRecord]
 ) -> str:
     for other, record in others.items():
-        if other == version.name or not record.version:
+        if other == version.name:
             continue
         if shared := version.names("networks") & record.version.names("networks"):
             node = placement.holder(other) or record.node
@@ -250,7 +250,7 @@ def beside_shared_paths(
     site: SiteFacts,
     placement: Placement,
     version: AppVersion,
-    others: Mapping[str, DeploymentRecord],
+    others: Mapping[str, AppRecord],
     reports: dict[str, NodeReport],
 ) -> dict[str, NodeReport]:
     """
@@ -266,7 +266,7 @@ def beside_shared_paths(
     for other, record in others.items():
         node = placement.holder(other) or record.node
         is_eligible = node in site.managers if version.replicate else node not in site.remote
-        if other == version.name or not record.version or not is_eligible:
+        if other == version.name or not is_eligible:
             continue
         if _mounts_data_of(version, record.version) or _mounts_data_of(record.version, version):
             neighbours[node] = other

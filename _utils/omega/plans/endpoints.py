@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 from omega.apps import naming
 from omega.apps.node import logs
 from omega.apps.node.url_probe import NOT_HTTP, request_all
-from omega.apps.records.record_store import DeploymentRecord
+from omega.apps.records.record_store import AppRecord
 from omega.core import routes
 from omega.core.errors import Refused
 from omega.core.urls import HTTPS_PORTS, OTHER_PROTOCOL_PORTS, Answer
@@ -103,18 +103,18 @@ class Endpoints:
         return f"{url} ({detail})" if detail else url
 
 
-def check_app(cluster: Cluster, record: DeploymentRecord) -> Endpoints:
+def check_app(cluster: Cluster, record: AppRecord) -> Endpoints:
     """Request the URLs of an app, show the logs behind routes that fail, and return the URLs. Raise Refused."""
     endpoints = of_app(cluster.site, record)
     endpoints.request(cluster, record.node)
     failed = [url for url, answer in endpoints.answers.items() if not answer.works]
     if services := [service for url, service in endpoints.routes.items() if url in failed]:
-        cluster.show_service_logs(cluster.query(record.node, logs.last_lines, record.app_version.name, services))
+        cluster.show_service_logs(cluster.query(record.node, logs.last_lines, record.version.name, services))
     endpoints.require_answers()
     return endpoints
 
 
-def working_routes(cluster: Cluster, record: DeploymentRecord) -> list[str]:
+def working_routes(cluster: Cluster, record: AppRecord) -> list[str]:
     """Return the routes of an app that work now."""
     targets = list(of_app(cluster.site, record).routes)
     if not targets or not cluster.site.ingress:
@@ -123,19 +123,18 @@ def working_routes(cluster: Cluster, record: DeploymentRecord) -> list[str]:
     return [url for url, answer in answers.items() if answer.works]
 
 
-def of_app(site: SiteFacts, record: DeploymentRecord) -> Endpoints:
+def of_app(site: SiteFacts, record: AppRecord) -> Endpoints:
     """Return the URLs of an app on the record's node."""
-    version = record.app_version.with_bound_ports()
-    supervisor = record.compose["services"][naming.SUPERVISOR]
+    version = record.version.with_bound_ports()
     endpoints = Endpoints(address=version.address)
-    for entry in supervisor.get(routes.EXTENSION, []):
+    for entry in record.routes.entries:
         forward = version.forwards[entry["port"] - naming.FIRST_FORWARD_PORT]
         scheme = "https" if entry.get("tls", True) else "http"
         for domain in filter(None, ["local", site.domain]):
             endpoints.routes[f"{scheme}://{entry['name']}.{domain}"] = forward.service
 
     for name, service in version.services.items():
-        labels = {key: value for key, value in service["labels"].items() if key in supervisor["deploy"]["labels"]}
+        labels = {key: value for key, value in service["labels"].items() if key in record.routes.labels}
         for url in routes.urls({"Labels": labels}):
             endpoints.routes[url] = name
         for port in service.get("ports", []):

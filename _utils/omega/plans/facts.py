@@ -12,8 +12,8 @@ from omega.apps.node.images import images
 from omega.apps.node.images.images import ImageFacts
 from omega.apps.node.images.registry_errors import OTHER, RegistryProblem
 from omega.apps.permissions import Footprint
-from omega.apps.records import history, in_progress
-from omega.apps.records.record_store import DeploymentRecord
+from omega.apps.records import history, in_progress, supervisor_service
+from omega.apps.records.record_store import AppRecord, DeploymentRecord
 from omega.apps.state import AppState
 from omega.apps.version import AppVersion
 from omega.core import image_names
@@ -61,9 +61,9 @@ def resolve_images(
     return resolved
 
 
-def without_rejected(cluster: Cluster, resolved: ResolvedImages, deployed: DeploymentRecord) -> ResolvedImages:
+def without_rejected(cluster: Cluster, resolved: ResolvedImages, deployed: AppRecord) -> ResolvedImages:
     """Return `resolved` with an app's deployed digest for each tag that names one which the owner has rolled back."""
-    version = deployed.app_version
+    version = deployed.version
     pins = dict(resolved.pins)
     for image, pin in resolved.pins.items():
         if image in deployed.images and image_names.digest(pin) in version.rejected:
@@ -110,12 +110,12 @@ def with_declared_volumes(version: AppVersion, known: Mapping[str, ImageFacts], 
     return version.with_images({}, volumes)
 
 
-def read_app_record(cluster: Cluster, name: str) -> DeploymentRecord:
+def read_app_record(cluster: Cluster, name: str) -> AppRecord:
     """Return the master's record of an app. Raise BadInput for any other name."""
     record = cluster.read_record(name)
     if not record:
         raise BadInput(f"there is no app {name}", "`rpiomega ps` lists the apps")
-    if not record.version:
+    if not isinstance(record, AppRecord):
         hint = "to go back, name the earlier tag in its Compose file, and deploy; for data: rpiomega restore volume"
         raise BadInput(f"{name} is a stack, and the master keeps only the current version of a stack", hint)
     return record
@@ -153,7 +153,7 @@ def read_neighbours(
     return announced + recorded_neighbours(cluster, name)
 
 
-def reconcile(cluster: Cluster, node: str, record: DeploymentRecord) -> DeploymentRecord:
+def reconcile(cluster: Cluster, node: str, record: AppRecord) -> AppRecord:
     """
     Return an app's record with the version that its node has, and save it.
 
@@ -161,20 +161,20 @@ def reconcile(cluster: Cluster, node: str, record: DeploymentRecord) -> Deployme
     from the master, and is not accepted if it needs other routes or more permissions, unless the last command has
     asked for it.
     """
-    app = record.app_version.name
+    app = record.version.name
     state = cluster.query(node, control.read_state, app)
-    if not state or state.version == record.app_version.id:
+    if not state or state.version == record.version.id:
         return record
     actual = cluster.read_earlier_record(app, state.version)
     if actual and _was_last_attempt(cluster, app, state.version):  # so it has passed the gate
         return _finish_attempt(cluster, record, actual)
-    if not actual or actual.compose != record.compose:
+    if not actual or not supervisor_service.is_same(actual, record):
         return record
     comparison = permissions.compare(app, record, actual, read_neighbours(cluster, app, record, actual))
     if comparison.missing:
         return record
-    version = actual.app_version.with_placement_of(record.app_version)
-    version = version.rejecting([*version.rejected, *record.app_version.rejected])
+    version = actual.version.with_placement_of(record.version)
+    version = version.rejecting([*version.rejected, *record.version.rejected])
     private_values = sorted({*record.private_values, *actual.private_values})
     record = replace(record, version=version, images=actual.images, private_values=private_values)
     record = replace(record, permissions=comparison.wanted)
@@ -188,13 +188,13 @@ def _was_last_attempt(cluster: Cluster, app: str, version_id: str) -> bool:
     return any(entry.version == version_id and entry.outcome == history.UNCONFIRMED for entry in last)
 
 
-def _finish_attempt(cluster: Cluster, recorded: DeploymentRecord, attempted: DeploymentRecord) -> DeploymentRecord:
+def _finish_attempt(cluster: Cluster, recorded: AppRecord, attempted: AppRecord) -> AppRecord:
     """Do the master's part of a release that its node has finished alone."""
-    app = recorded.app_version.name
+    app = recorded.version.name
     record = replace(attempted, node=recorded.node)
     if cluster.dry_run:
         return record
-    if record.compose == recorded.compose:
+    if supervisor_service.is_same(record, recorded):
         cluster.save_record(app, record)
     else:
         cluster.deploy_supervisor(app, record, wait=False)

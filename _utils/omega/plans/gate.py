@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import copy
 import time
 from collections.abc import Collection
 from dataclasses import dataclass, replace
 
-from omega.apps import exposure, naming, permissions
-from omega.apps.records.record_store import ADDRESS_PERMISSION, PUBLIC_PERMISSION, DeploymentRecord
+from omega.apps import exposure, permissions
+from omega.apps.records.record_store import ADDRESS_PERMISSION, PUBLIC_PERMISSION, AppRecord
 from omega.apps.version import AppVersion
 from omega.plans.base import Question
 from omega.plans.cluster import Cluster
@@ -19,13 +18,11 @@ from omega.plans.facts import manager_logins, read_neighbours, recorded_neighbou
 class Admission:
     """The `record` to release, once the owner has agreed to the `questions`."""
 
-    record: DeploymentRecord
+    record: AppRecord
     questions: list[Question]
 
 
-def admit(
-    cluster: Cluster, current: DeploymentRecord, target: DeploymentRecord, allow: Collection[str] = ()
-) -> Admission:
+def admit(cluster: Cluster, current: AppRecord, target: AppRecord, allow: Collection[str] = ()) -> Admission:
     """
     Compare an app's `target` with its `current` record, and with today's neighbours. The caller holds the app's lock.
 
@@ -33,21 +30,20 @@ def admit(
 
     :param allow: the values of --allow
     """
-    app = target.app_version.name
+    app = target.version.name
     comparison = permissions.compare(app, current, target, read_neighbours(cluster, app, current, target), allow)
     record = replace(target, permissions=comparison.wanted)
     public = [name for name in comparison.missing if name.startswith(PUBLIC_PERMISSION)]
     if public and not _may_publish(cluster, app, public):
-        stack = exposure.with_private_routes(record.compose)
-        record = replace(record, compose=stack, permissions=_without_public(record.permissions))
+        record = replace(
+            record, routes=exposure.made_private(record.routes), permissions=_without_public(record.permissions)
+        )
     return Admission(record, _questions(app, _without_public(comparison.missing)))
 
 
-def admit_copy(
-    cluster: Cluster, current: DeploymentRecord, earlier: DeploymentRecord, allow: Collection[str] = ()
-) -> list[Question]:
+def admit_copy(cluster: Cluster, current: AppRecord, earlier: AppRecord, allow: Collection[str] = ()) -> list[Question]:
     """Return the questions before a sealed copy of an earlier version. Of all permissions, it uses only the paths."""
-    app = current.app_version.name
+    app = current.version.name
     missing = permissions.compare(app, current, earlier, recorded_neighbours(cluster, app), allow).missing
     of_paths = ("path:", *permissions.OF_OVERLAPS)
     return _questions(app, {name: effect for name, effect in missing.items() if name.startswith(of_paths)})
@@ -73,38 +69,32 @@ def _without_public(effects: dict[str, str]) -> dict[str, str]:
     return {name: effect for name, effect in effects.items() if not name.startswith(PUBLIC_PERMISSION)}
 
 
-def earlier_record(
-    cluster: Cluster, earlier: DeploymentRecord, current: DeploymentRecord, timeout: int
-) -> DeploymentRecord:
+def earlier_record(cluster: Cluster, earlier: AppRecord, current: AppRecord, timeout: int) -> AppRecord:
     """Return `restored_record` with the current registry logins, for a release with this `timeout` in seconds."""
     record = replace(restored_record(earlier, current), created=time.time(), timeout=timeout)
-    logins = record.app_version.logins | current.app_version.logins
+    logins = record.version.logins | current.version.logins
     logins |= manager_logins(cluster, logins)
-    return replace(record, version=replace(record.app_version, logins=logins))
+    return replace(record, version=replace(record.version, logins=logins))
 
 
-def restored_record(earlier: DeploymentRecord, current: DeploymentRecord) -> DeploymentRecord:
+def restored_record(earlier: AppRecord, current: AppRecord) -> AppRecord:
     """Return an earlier record for the app's current node. Release it only through `admit`."""
     earlier = _with_address_of(earlier, current)
-    version = earlier.app_version.with_placement_of(current.app_version)
-    record = replace(earlier, node=current.node, version=version.rejecting(_rejected(version, current.app_version)))
+    version = earlier.version.with_placement_of(current.version)
+    record = replace(earlier, node=current.node, version=version.rejecting(_rejected(version, current.version)))
     return replace(record, auto_update=current.auto_update, update_key=current.update_key)
 
 
-def _with_address_of(earlier: DeploymentRecord, current: DeploymentRecord) -> DeploymentRecord:
-    """Give a record the label and the permission of the current address. Another app may have the earlier one now."""
-    address = current.app_version.address
-    if earlier.app_version.address == address:
+def _with_address_of(earlier: AppRecord, current: AppRecord) -> AppRecord:
+    """Give a record the permission of the current address. Another app may have the earlier one now."""
+    address = current.version.address
+    if earlier.version.address == address:
         return earlier
-    stack = copy.deepcopy(earlier.compose)
-    labels = stack["services"][naming.SUPERVISOR]["deploy"]["labels"]
-    labels.pop(naming.ADDRESS_LABEL, None)
     allowed = dict(earlier.permissions)
-    allowed.pop(ADDRESS_PERMISSION + earlier.app_version.address, None)
+    allowed.pop(ADDRESS_PERMISSION + earlier.version.address, None)
     if address:
-        labels[naming.ADDRESS_LABEL] = address
         allowed[ADDRESS_PERMISSION + address] = current.permissions[ADDRESS_PERMISSION + address]
-    return replace(earlier, compose=stack, permissions=allowed)
+    return replace(earlier, permissions=allowed)
 
 
 def _rejected(earlier: AppVersion, current: AppVersion) -> set[str]:

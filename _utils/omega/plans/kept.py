@@ -11,7 +11,7 @@ from omega.apps.node.checkpoints.model import FAILOVER, INCOMING, REPLACED
 from omega.apps.node.kept import KeptData
 from omega.apps.node.replicas import Replicas, ReplicaState, primaries
 from omega.apps.records import history
-from omega.apps.records.record_store import DeploymentRecord
+from omega.apps.records.record_store import AppRecord
 from omega.core import units
 from omega.core.errors import BadInput, Refused
 from omega.plans import gate
@@ -104,9 +104,9 @@ def _plan_release(cluster: Cluster, item: KeptData, timeout: int, allow: Collect
         cause = f"the master no longer has the version that wrote {item.name}"
         raise Refused("no_data", cause, f"copy the files that you need from {item.path} on {node}")
     admission = gate.admit(cluster, current, gate.earlier_record(cluster, earlier, current, timeout), allow)
-    version = admission.record.app_version
-    known = read_images(cluster, node, version, current.app_version)
-    notes = list(describe_changes(current.app_version, version, node, known))
+    version = admission.record.version
+    known = read_images(cluster, node, version, current.version)
+    notes = list(describe_changes(current.version, version, node, known))
     plan = Plan([*admission.questions], notes=notes, interrupt_hint=RELEASE_INTERRUPTED)
     release = Release(admission.record, current, current, "was restored", source=item.checkpoint)
     add_data(plan, release, cluster.query(node, proposals.for_checkpoint, version, item.checkpoint))
@@ -131,7 +131,7 @@ def _plan_promotion(cluster: Cluster, snapshot: KeptData, timeout: int, allow: C
     app = snapshot.app
     replicas = cluster.read_replicas()
     current = replace(read_app_record(cluster, app), node=snapshot.node)
-    if not current.app_version.replicate:
+    if not current.version.replicate:
         raise Refused("not_replicated", f"{app} is no longer replicated", "first: rpiomega deploy --replicate")
     pool = replicas.pools.get(snapshot.node)
     if not pool or pool.problem or not cluster.placement.node_id(snapshot.node):
@@ -141,7 +141,7 @@ def _plan_promotion(cluster: Cluster, snapshot: KeptData, timeout: int, allow: C
     if not earlier:
         cluster.warn("warning: the master no longer has the version that wrote this snapshot")
     admission = gate.admit(cluster, current, gate.earlier_record(cluster, earlier or current, current, timeout), allow)
-    known = read_images(cluster, snapshot.node, admission.record.app_version, None)
+    known = read_images(cluster, snapshot.node, admission.record.version, None)
 
     plan = Plan([*admission.questions])
     plan.notes.append(f"{app} will have only the data of {snapshot.name}: nothing is merged, and nothing is deleted")
@@ -188,7 +188,7 @@ class PromoteKept(Operation):
     """Has the snapshot's node exchange the app's data and version. The undo is another restore."""
 
     snapshot: KeptData
-    record: DeploymentRecord
+    record: AppRecord
 
     def describe(self) -> list[str]:
         return [
@@ -198,7 +198,7 @@ class PromoteKept(Operation):
 
     def run(self, cluster: Cluster) -> None:
         app = self.snapshot.app
-        arguments = {"name": self.snapshot.name, "version": self.record.app_version.to_text()}
+        arguments = {"name": self.snapshot.name, "version": self.record.version.to_text()}
         cluster.call(self.snapshot.node, control.call_replica, app, "restore_kept", arguments)
         cluster.call(self.snapshot.node, control.call_replica, app, "await_primary", {})
         cluster.say(f"{app} has the data of {self.snapshot.name}; `rpiomega kept ls {app}` lists its former data")

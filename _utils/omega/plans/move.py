@@ -20,7 +20,7 @@ from omega.apps.node.images import images
 from omega.apps.node.preflight import NodeReport
 from omega.apps.node.transfer import directory, rsync
 from omega.apps.node.transfer.directory import DirectoryState
-from omega.apps.records.record_store import DeploymentRecord
+from omega.apps.records.record_store import AppRecord
 from omega.apps.state import AppState
 from omega.apps.trees import Tree, covered
 from omega.apps.version import AppVersion
@@ -63,7 +63,7 @@ class MoveFacts:
     :param permissions: lines that say what the app may do on the target
     """
 
-    record: DeploymentRecord
+    record: AppRecord
     source: NodeFacts
     target: NodeFacts
     permissions: list[str] = field(default_factory=list)
@@ -82,10 +82,10 @@ def prepare(cluster: Cluster, app: str, target: str, timeout: float) -> Plan:
         return plan_replica_move(cluster.site, cluster.placement, replicas, app, target, timeout)
 
     holder = cluster.placement.holder(app) if app in cluster.placement.apps else cluster.placement.app_node(app)
-    record = cluster.read_record(app)
+    record = cluster.read_app_records().get(app)
     if not record:
         raise BadInput(f"the master has no record of {app}", "run `rpiomega deploy` in the project's folder")
-    if record.app_version.replicate:
+    if record.version.replicate:
         raise Refused("cannot_move", f"{app} is replicated, but no manager reports its copies", "rpiomega status")
     if {holder, target} & set(cluster.site.remote) or not cluster.placement.node_id(target):
         raise BadInput("an app moves only between nodes at home that are in service", "see `rpiomega status`")
@@ -109,9 +109,9 @@ def _has_app(cluster: Cluster, node: str, app: str) -> bool:
     return bool(node) and not cluster.placement.is_down(node) and _read_state(cluster, node, app) is not None
 
 
-def _plan_return(cluster: Cluster, record: DeploymentRecord, holder: str, source: str, timeout: float) -> Plan:
+def _plan_return(cluster: Cluster, record: AppRecord, holder: str, source: str, timeout: float) -> Plan:
     """Return the plan that undoes an interrupted move: the app starts on the data that its source still has."""
-    app = record.app_version.name
+    app = record.version.name
     record = _record_on(cluster, record, source)
     plan = Plan([AssignNode(app, source), Stay(app, source, timeout)])
     plan.notes.append(f"{app} starts on {source} again, with its data from the moment when the move stopped it")
@@ -122,9 +122,9 @@ def _plan_return(cluster: Cluster, record: DeploymentRecord, holder: str, source
     return plan
 
 
-def _plan_completion(cluster: Cluster, record: DeploymentRecord, node: str, timeout: float) -> Plan:
+def _plan_completion(cluster: Cluster, record: AppRecord, node: str, timeout: float) -> Plan:
     """Return the plan for an app that is on the node already. An interrupted command may have left it on others too."""
-    app = record.app_version.name
+    app = record.version.name
     former = _former_copies(cluster, app, node)
     if not former and record.node == node:
         return Plan(notes=[f"{app} is already on {node}"])
@@ -134,9 +134,9 @@ def _plan_completion(cluster: Cluster, record: DeploymentRecord, node: str, time
     return Plan([AssignNode(app, node), Stay(app, node, timeout)], [SaveNode(record), *former, CheckUrls(record)])
 
 
-def _record_on(cluster: Cluster, record: DeploymentRecord, node: str) -> DeploymentRecord:
+def _record_on(cluster: Cluster, record: AppRecord, node: str) -> AppRecord:
     """Return a record for a node that has the app's data. Raise Refused if that has another version."""
-    version = record.app_version
+    version = record.version
     report = cluster.query(node, preflight.inspect, with_host_disks(version).without_settings())
     if report.installed != version.id:
         cause = f"{node} has the data of another version than the master has recorded"
@@ -152,20 +152,20 @@ def _former_copies(cluster: Cluster, app: str, holder: str) -> list[Operation]:
     return [Retire(app, node, proposal.trees) for node, proposal in sorted(found.items()) if proposal.trees]
 
 
-def _gather(cluster: Cluster, record: DeploymentRecord, holder: str, target: str) -> MoveFacts:
-    app = record.app_version.name
+def _gather(cluster: Cluster, record: AppRecord, holder: str, target: str) -> MoveFacts:
+    app = record.version.name
     state = _read_state(cluster, holder, app)
     if not state:
         raise Refused("cannot_move", f"{holder} does not have {app}", "rpiomega status")
     if not state.moving_to:
         record = reconcile(cluster, holder, record)
-        state = read_running_state(cluster, holder, record.app_version)
+        state = read_running_state(cluster, holder, record.version)
     if state.phase not in ("", journal.LEAVING):
         raise Refused("busy", f"the last update of {app} has not finished", f"wait for it: rpiomega logs {app}")
     return MoveFacts(
         record,
-        source=_gather_node(cluster, holder, record.app_version),
-        target=_gather_node(cluster, target, with_host_disks(record.app_version)),
+        source=_gather_node(cluster, holder, record.version),
+        target=_gather_node(cluster, target, with_host_disks(record.version)),
         permissions=cluster.describe_permissions(record, target),
     )
 
@@ -194,7 +194,7 @@ def plan_move(facts: MoveFacts, timeout: float) -> Plan:
     """Return the plan for an app that is not replicated. Raise Refused (``cannot_move``) with all its problems."""
     source = facts.source.name
     target = facts.target.name
-    version = replace(facts.record.app_version, disks=facts.target.report.disks)
+    version = replace(facts.record.version, disks=facts.target.report.disks)
     app = version.name
     record = replace(facts.record, node=target, version=version)
     if problems := [*_app_problems(facts), *_data_problems(facts), *_space_problems(facts)]:
@@ -219,7 +219,7 @@ def plan_move(facts: MoveFacts, timeout: float) -> Plan:
 
 def _app_problems(facts: MoveFacts) -> Iterator[str]:
     """Yield what the app would lack on the target, and who would lack the app on the source."""
-    version = facts.record.app_version
+    version = facts.record.version
     yield from target_problems(version, facts.target.name, facts.target.report)
     for container in facts.source.report.dependents:
         yield f"container {container} on {facts.source.name} shares its data or network"
@@ -416,13 +416,13 @@ class Retire(Operation):
 class SaveNode(Operation):
     """Saves the record with the app's node, whose backups count from now on."""
 
-    record: DeploymentRecord
+    record: AppRecord
 
     def describe(self) -> list[str]:
         return []
 
     def run(self, cluster: Cluster) -> None:
-        cluster.save_record(self.record.app_version.name, self.record)
+        cluster.save_record(self.record.version.name, self.record)
         if self.record.node in cluster.site.backed_up:
             cluster.say("its backups stay available; `restore cluster` knows the new node after: rpiomega backup now")
 
@@ -431,12 +431,12 @@ class SaveNode(Operation):
 class CheckUrls(Operation):
     """Waits until the app's URLs answer, unless the owner has stopped a service."""
 
-    record: DeploymentRecord
+    record: AppRecord
 
     def describe(self) -> list[str]:
         return []
 
     def run(self, cluster: Cluster) -> None:
-        state = cluster.query(self.record.node, control.read_state, self.record.app_version.name)
+        state = cluster.query(self.record.node, control.read_state, self.record.version.name)
         if not state or not state.is_stopped:
             endpoints.check_app(cluster, self.record)

@@ -97,7 +97,7 @@ class WaitForPrimary(Operation):
             cluster.say(f"{self.app} is on {self.node}; its stopped services stay stopped")
             return
         try:
-            record = cluster.read_record(self.app)
+            record = cluster.read_app_records().get(self.app)
         except Failure:  # only the master knows the URLs, and it may be the dead node
             record = None
         if record:

@@ -9,10 +9,10 @@ from typing import Protocol
 from omega.apps import naming
 from omega.apps.node import control, placement, release
 from omega.apps.node.checkpoints.model import PLACES, POOL
-from omega.apps.records.record_store import DeploymentRecord
+from omega.apps.records import supervisor_service
+from omega.apps.records.record_store import AppRecord
 from omega.apps.state import RUNNING, STARTING
 from omega.apps.trees import Tree
-from omega.core import routes
 from omega.core.errors import Failure
 from omega.plans import endpoints
 from omega.plans.base import Operation
@@ -31,10 +31,10 @@ class NameSearch(Protocol):
     def describe(self) -> str:
         """Return what `run` does, as a phrase that follows the word "would"."""
 
-    def run(self, cluster: Cluster, record: DeploymentRecord, wait: bool) -> DeploymentRecord:
+    def run(self, cluster: Cluster, record: AppRecord, wait: bool) -> AppRecord:
         """Return the record with the new route, if any. `wait`: the app may still be starting."""
 
-    def run_at_once(self, cluster: Cluster, record: DeploymentRecord) -> DeploymentRecord | None:
+    def run_at_once(self, cluster: Cluster, record: AppRecord) -> AppRecord | None:
         """Return the result of `run` if that needs neither waiting nor a question; otherwise None."""
 
 
@@ -53,9 +53,9 @@ class Release(Operation):
     :ivar urls: with their answers, after `run`
     """
 
-    record: DeploymentRecord
-    deployed: DeploymentRecord | None
-    fallback: DeploymentRecord | None
+    record: AppRecord
+    deployed: AppRecord | None
+    fallback: AppRecord | None
     outcome: str
     checkpoint: str = ""
     trees: list[Tree] = field(default_factory=list)
@@ -73,7 +73,7 @@ class Release(Operation):
     @property
     def app(self) -> str:
         """The app's name."""
-        return self.record.app_version.name
+        return self.record.version.name
 
     @property
     def replaces_data(self) -> bool:
@@ -93,7 +93,7 @@ class Release(Operation):
         phrases.append(f"run {which} of {self.app} on {node}, and wait until it is ready and its URLs answer")
         if self._needs_supervisor(self.record):
             phrases.append("deploy its supervisor and its routes")
-        for route in self.record.compose["services"][naming.SUPERVISOR].get(routes.EXTENSION, []):
+        for route in self.record.routes.entries:
             phrases.append(f"serve {'https' if route.get('tls', True) else 'http'}://{route['name']}.local")
         if self.name_search:
             phrases.append(self.name_search.describe())
@@ -125,7 +125,7 @@ class Release(Operation):
             self._update_standby(cluster)
 
         duration = "" if self.started is None else f" in {time.monotonic() - self.started:.0f} s"
-        address = self.record.app_version.address
+        address = self.record.version.address
         place = f"{self.record.node}, at {address}" if address else self.record.node
         cluster.say(f"app {self.app} {self.outcome}{duration} on {place}")
         self._show_services(cluster, result)
@@ -147,7 +147,7 @@ class Release(Operation):
         return result
 
     def _start_on_node(self, cluster: Cluster) -> release.Activation:
-        return cluster.call(self.record.node, release.activate, self.record.app_version, self._options())
+        return cluster.call(self.record.node, release.activate, self.record.version, self._options())
 
     def _options(self) -> release.ReleaseOptions:
         return release.ReleaseOptions(
@@ -182,14 +182,14 @@ class Release(Operation):
         self._use_name(cluster, self.name_search.run(cluster, self.record, wait=is_new))
         self.commit(cluster, self.record, wait=not result.error)
 
-    def _use_name(self, cluster: Cluster, named: DeploymentRecord) -> None:
+    def _use_name(self, cluster: Cluster, named: AppRecord) -> None:
         """End the search with its result, and tell the node the routes."""
         needs_routes = named.version != self.record.version
         self.record = named
         self.name_search = None
         if needs_routes:
             self.outcome = "was deployed"  # also if all else is up to date
-            cluster.call(named.node, release.set_routes, named.app_version)
+            cluster.call(named.node, release.set_routes, named.version)
 
     def _show_what_works(self, cluster: Cluster, result: release.Activation) -> None:
         """Print the URLs of a first version that has failed: its page may have what the failing service lacks."""
@@ -206,7 +206,7 @@ class Release(Operation):
         self._show_services(cluster, result)
 
     def _show_services(self, cluster: Cluster, result: release.Activation) -> None:
-        states = {name: result.states.get(name, "") for name in self.record.app_version.services}
+        states = {name: result.states.get(name, "") for name in self.record.version.services}
         cluster.say(*self.urls.service_lines(states))
 
     def undo(self, cluster: Cluster) -> str:
@@ -224,28 +224,28 @@ class Release(Operation):
             cluster.call(self.record.node, release.uninstall, self.app)
         return ""
 
-    def _deploy_again(self, cluster: Cluster, previous: DeploymentRecord, result: release.Activation) -> str:
+    def _deploy_again(self, cluster: Cluster, previous: AppRecord, result: release.Activation) -> str:
         node = self.record.node
         timeout = self.record.timeout
         try:
             # First the node, because a new supervisor takes its routes' targets from the node's version.
             outcome = cluster.call(
-                node, release.roll_back, previous.app_version, result.stopped, timeout, result.checkpoint
+                node, release.roll_back, previous.version, result.stopped, timeout, result.checkpoint
             )
             self.commit(cluster, replace(previous, created=time.time()))
         except Failure as error:
             return f"the rollback failed too: {error}"
         return outcome
 
-    def _previous_release(self) -> DeploymentRecord | None:
+    def _previous_release(self) -> AppRecord | None:
         if self.fallback and (self.replaces_data or self.fallback.version != self.record.version):
             return self.fallback
         return None
 
-    def _needs_supervisor(self, record: DeploymentRecord) -> bool:
-        return not self.deployed or self.deployed.compose != record.compose
+    def _needs_supervisor(self, record: AppRecord) -> bool:
+        return not self.deployed or not supervisor_service.is_same(self.deployed, record)
 
-    def commit(self, cluster: Cluster, record: DeploymentRecord, wait: bool = True) -> None:
+    def commit(self, cluster: Cluster, record: AppRecord, wait: bool = True) -> None:
         """Save a record. Only a change of the supervisor needs a manager, and so the seconds that Salt takes."""
         if self._needs_supervisor(record):
             cluster.deploy_supervisor(self.app, record, wait)

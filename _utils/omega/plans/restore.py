@@ -16,7 +16,7 @@ from omega.apps.node.checkpoints.model import INCOMING, Proposal
 from omega.apps.node.images.images import ImageFacts
 from omega.apps.records import history
 from omega.apps.records.placement_history import AppBackup
-from omega.apps.records.record_store import DeploymentRecord
+from omega.apps.records.record_store import AppRecord
 from omega.core.errors import BadInput, Failure, Refused
 from omega.plans import backups, gate
 from omega.plans.attempt import Attempt, add_data, describe_fate
@@ -63,7 +63,7 @@ class RestoreFacts:
     :param lost_node: the node that the app leaves, if any
     """
 
-    current: DeploymentRecord
+    current: AppRecord
     admission: gate.Admission
     backup: AppBackup
     proposal: Proposal
@@ -77,11 +77,14 @@ def prepare(cluster: Cluster, app: str, options: AppRestoreOptions) -> Plan:
     """
     Gather the facts, pull the images, and return the plan of a restore. The caller holds the app's lock.
 
+    :raises BadInput: there is no such app
     :raises Refused: ``no_backup``, ``unfinished_move``; see also `choose_node`
     """
     recorded = cluster.read_record(app)
     if not recorded:
         raise BadInput(f"the master has no record of {app}", "deploy it on any node, then restore it")
+    if not isinstance(recorded, AppRecord):
+        raise BadInput("this is a stack, not an app", "use `rpiomega restore volume`")
     current = choose_node(cluster, recorded, options.node)
     holder = cluster.placement.holder(app)
     if holder == current.node and recorded.home != current.home and not options.source:
@@ -102,9 +105,9 @@ def _choose_backup(cluster: Cluster, app: str, node: str, options: AppRestoreOpt
     return backups.find(cluster, app, options.at, options.source)
 
 
-def gather(cluster: Cluster, current: DeploymentRecord, backup: AppBackup, options: AppRestoreOptions) -> RestoreFacts:
+def gather(cluster: Cluster, current: AppRecord, backup: AppBackup, options: AppRestoreOptions) -> RestoreFacts:
     """Return the facts for the restore of a backup on the node of a record, and pull the images. Raise Failure."""
-    app = current.app_version.name
+    app = current.version.name
     node = current.node
     cluster.say(*backups.describe(app, backup))
     if not cluster.dry_run:
@@ -122,18 +125,18 @@ def gather(cluster: Cluster, current: DeploymentRecord, backup: AppBackup, optio
         cluster.warn("warning: the master no longer has the version that wrote this backup: the current one will start")
     target = gate.earlier_record(cluster, earlier or current, current, options.timeout)
     admission = gate.admit(cluster, current, target, options.allow)
-    proposal = cluster.query(node, proposals.for_backup, current.app_version, target.app_version, contents.trees)
+    proposal = cluster.query(node, proposals.for_backup, current.version, target.version, contents.trees)
     known = _read_images(cluster, current, target)
     return RestoreFacts(current, admission, backup, proposal, known, has_label, has_way_back)
 
 
-def _read_images(cluster: Cluster, current: DeploymentRecord, target: DeploymentRecord) -> dict[str, ImageFacts]:
+def _read_images(cluster: Cluster, current: AppRecord, target: AppRecord) -> dict[str, ImageFacts]:
     """An image that no registry has any more must not keep the owner from the data."""
-    version = target.app_version
+    version = target.version
     try:
-        return read_images(cluster, target.node, version, current.app_version)
+        return read_images(cluster, target.node, version, current.version)
     except Failure as error:
-        if version.images != current.app_version.images:
+        if version.images != current.version.images:
             error.add_note("nothing was changed; to start the current version on that data, add --current-version")
             raise
         cluster.warn(
@@ -142,16 +145,14 @@ def _read_images(cluster: Cluster, current: DeploymentRecord, target: Deployment
         return {}
 
 
-def choose_node(cluster: Cluster, record: DeploymentRecord, requested: str) -> DeploymentRecord:
+def choose_node(cluster: Cluster, record: AppRecord, requested: str) -> AppRecord:
     """
     Return the master's record for the node on which the app is restored.
 
     :param requested: a new node, for an app whose own is lost; or ""
-    :raises BadInput: the record is that of a stack, or the requested node cannot take apps
+    :raises BadInput: the requested node cannot take apps
     :raises Refused: ``no_node``: the app's node is unavailable; ``cannot_move``
     """
-    if not record.version:
-        raise BadInput("this is a stack, not an app", "use `rpiomega restore volume`")
     app = record.version.name
     placement = cluster.placement
     holder = placement.holder(app)
@@ -167,10 +168,10 @@ def choose_node(cluster: Cluster, record: DeploymentRecord, requested: str) -> D
     return _on_new_node(cluster, record, requested)
 
 
-def _on_new_node(cluster: Cluster, record: DeploymentRecord, node: str) -> DeploymentRecord:
+def _on_new_node(cluster: Cluster, record: AppRecord, node: str) -> AppRecord:
     if {record.node, node} & set(cluster.site.remote) or not cluster.placement.node_id(node):
         raise BadInput("an app moves only between nodes at home that are in service", "see `rpiomega status`")
-    version = record.app_version
+    version = record.version
     report = cluster.query(node, preflight.inspect, with_host_disks(version).without_settings())
     problems = list(target_problems(version, node, report))
     problems += [f"container {name} on {node} uses its paths, volumes or networks" for name in report.dependents]
@@ -186,7 +187,7 @@ def plan_restore(facts: RestoreFacts, options: AppRestoreOptions) -> Plan:
     current = facts.current
     target = facts.admission.record
     plan = Plan([*facts.admission.questions], interrupt_hint="Run the same command again: it continues this restore.")
-    plan.notes += describe_changes(current.app_version, target.app_version, current.node, facts.images)
+    plan.notes += describe_changes(current.version, target.version, current.node, facts.images)
     if lost := facts.lost_node:
         plan.notes.append(f"the app leaves {lost}; what it has written there since that backup stays behind")
         plan.notes.append(f"if {lost} is only cut off, switch it off: it runs the app until it reaches a manager")
@@ -220,7 +221,7 @@ class RestoredRelease(Release):
         if self.fallback:
             return super()._start_on_node(cluster)
         node = self.record.node
-        version = self.record.app_version
+        version = self.record.version
         cluster.say(*cluster.call(node, release.receive, version, self._options()))
         if not self.has_label:
             cluster.save_record(self.app, self.deployed or self.record)  # its node may be new
@@ -247,5 +248,5 @@ class Stage(Operation):
         trees = self.release.trees
         incoming = cluster.call(record.node, store.open_incoming, app, trees, self.backup.node, self.backup.time)
         snapshots = backups.provide(cluster, app, self.backup, record.node)
-        backups.stage(cluster, record.node, record.app_version, snapshots, trees, incoming.places(trees))
+        backups.stage(cluster, record.node, record.version, snapshots, trees, incoming.places(trees))
         self.release.source = incoming.id

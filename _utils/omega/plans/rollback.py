@@ -15,7 +15,7 @@ from omega.apps.node.checkpoints.model import FAILED, Checkpoint, Proposal
 from omega.apps.node.images.images import ImageFacts
 from omega.apps.records import history
 from omega.apps.records.history import HistoryEntry
-from omega.apps.records.record_store import DeploymentRecord
+from omega.apps.records.record_store import AppRecord
 from omega.apps.version import ONCE, AppVersion
 from omega.core import image_names, rfc3339
 from omega.core.errors import BadInput, Failure, Refused
@@ -44,7 +44,7 @@ class ListedVersion(HistoryEntry):
 
 def read_versions(cluster: Cluster, app: str) -> list[ListedVersion]:
     """Return an app's history, the oldest entry first, also while its node is down. Raise as `read_app_record`."""
-    version_id = read_app_record(cluster, app).app_version.id
+    version_id = read_app_record(cluster, app).version.id
     entries = cluster.read_history(app)
     checkpoints = []
     try:
@@ -113,8 +113,8 @@ class RollbackFacts:
     :param questions: of the gate
     """
 
-    current: DeploymentRecord
-    target: DeploymentRecord
+    current: AppRecord
+    target: AppRecord
     entry: HistoryEntry
     images: Mapping[str, ImageFacts]
     checkpoint: Checkpoint | None
@@ -132,9 +132,9 @@ def gather_rollback(cluster: Cluster, app: str, request: RollbackRequest) -> Rol
     recorded = read_app_record(cluster, app)
     node = cluster.placement.app_node(app)
     current = replace(reconcile(cluster, node, recorded), node=node)
-    entries = history.settled(cluster.read_history(app), current.app_version.id)
-    entry = choose_entry(entries, current.app_version, request.version)
-    if entry.version == current.app_version.id and not request.with_data:
+    entries = history.settled(cluster.read_history(app), current.version.id)
+    entry = choose_entry(entries, current.version, request.version)
+    if entry.version == current.version.id and not request.with_data:
         raise BadInput(f"{app} already runs version {entry.number}", f"`rpiomega history {app}` lists the others")
     earlier = cluster.read_earlier_record(app, entry.version)
     if not earlier:
@@ -143,9 +143,9 @@ def gather_rollback(cluster: Cluster, app: str, request: RollbackRequest) -> Rol
     checkpoint = _find_data(cluster, node, app, entry, entries) if request.with_data else None
     target = gate.earlier_record(cluster, earlier, current, request.timeout)
     admission = gate.admit(cluster, current, target, request.allow)
-    version = admission.record.app_version
+    version = admission.record.version
     _require_runnable(cluster, node, version)
-    known = read_images(cluster, node, version, current.app_version)
+    known = read_images(cluster, node, version, current.version)
     proposal = Proposal()
     if checkpoint:
         proposal = cluster.query(node, proposals.for_checkpoint, version, checkpoint.id)
@@ -216,8 +216,8 @@ def plan_rollback(facts: RollbackFacts, request: RollbackRequest) -> Plan:
 
 
 def _notes(facts: RollbackFacts) -> Iterator[str]:
-    current = facts.current.app_version
-    target = facts.target.app_version
+    current = facts.current.version
+    target = facts.target.version
     yield f"{target.name}: back to version {facts.entry.number} of {rfc3339.local(facts.entry.time)}"
     yield from describe_changes(current, target, facts.target.node, facts.images)
     if facts.checkpoint:

@@ -7,7 +7,7 @@ import time
 from collections.abc import Iterator
 from typing import Any
 
-from omega.apps.records.record_store import DeploymentRecord
+from omega.apps.records.record_store import StackRecord
 from omega.core.node_list import node_list
 from omega.core.service_data import BIND
 from omega.plans.cluster import Cluster
@@ -15,7 +15,7 @@ from omega.plans.deploy import ReportBackup
 from omega.plans.endpoints import Endpoints
 
 
-def deploy_stack(cluster: Cluster, name: str, record: DeploymentRecord) -> None:
+def deploy_stack(cluster: Cluster, name: str, record: StackRecord) -> None:
     """Have a manager deploy a stack or roll it back, and request its URLs. A dry run shows the changes."""
     started = time.monotonic()
     hint = "Unless the deployment was complete, the manager rolls it back: `rpiomega ps` shows the result."

@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import datetime
+from typing import Generic, TypeVar
 
 from omega.apps.node import control, release
 from omega.apps.node.checkpoints import proposals
@@ -18,7 +19,7 @@ from omega.apps.node.checkpoints.model import Proposal
 from omega.apps.node.images import images, registry_errors
 from omega.apps.node.images.images import ImageFacts
 from omega.apps.records import history
-from omega.apps.records.record_store import DeploymentRecord
+from omega.apps.records.record_store import AppRecord, DeploymentRecord, StackRecord
 from omega.core import rfc3339
 from omega.core.errors import Refused, steps
 from omega.plans import gate
@@ -40,6 +41,7 @@ from omega.plans.operations import RELEASE_INTERRUPTED, Release
 from omega.plans.stack import deploy_stack
 
 NodeBackup = Callable[[list[str]], dict[str, str]]
+Record = TypeVar("Record", bound=DeploymentRecord, covariant=True)
 
 
 @dataclass(frozen=True)
@@ -62,7 +64,7 @@ class UpdateOptions:
 
 
 @dataclass(frozen=True)
-class UpdateFacts:
+class UpdateFacts(Generic[Record]):
     """
     The facts of one update.
 
@@ -83,7 +85,7 @@ class UpdateFacts:
 
     site: SiteFacts
     name: str
-    record: DeploymentRecord
+    record: Record
     pins: Mapping[str, str]
     now: float
     data_nodes: Collection[str] = ()
@@ -109,16 +111,16 @@ class UpdateFacts:
         return images.describe_changes(self.newer, self.images)
 
 
-def gather_app(cluster: Cluster, name: str, record: DeploymentRecord, options: UpdateOptions) -> UpdateFacts:
+def gather_app(cluster: Cluster, name: str, record: AppRecord, options: UpdateOptions) -> UpdateFacts[AppRecord]:
     """Return the facts for an app. Raise Failure if its node, its data or a registry is unavailable."""
     return prepare_update(cluster, find_update(cluster, name, record, options), options)
 
 
-def find_update(cluster: Cluster, name: str, record: DeploymentRecord, options: UpdateOptions) -> UpdateFacts:
+def find_update(cluster: Cluster, name: str, record: AppRecord, options: UpdateOptions) -> UpdateFacts[AppRecord]:
     """Return those facts for an app that need no pull."""
     node = cluster.placement.app_node(name)
     record = reconcile(cluster, node, record)
-    stored = record.app_version
+    stored = record.version
     state = read_running_state(cluster, node, stored)
     if state.phase:
         hint = f"wait for it (`rpiomega logs {name}`), or give it up: rpiomega rollback {name} --with-data"
@@ -141,18 +143,18 @@ def find_update(cluster: Cluster, name: str, record: DeploymentRecord, options: 
     )
 
 
-def prepare_update(cluster: Cluster, facts: UpdateFacts, options: UpdateOptions) -> UpdateFacts:
+def prepare_update(cluster: Cluster, facts: UpdateFacts[AppRecord], options: UpdateOptions) -> UpdateFacts[AppRecord]:
     """Pull the images that `find_update` has found, and return the complete facts. The app keeps running."""
     if not facts.newer or facts.is_stopped:
         return facts
     node = facts.record.node
-    old = facts.record.app_version
+    old = facts.record.version
     # A release creates the directories that are absent, so lost data would become empty data.
     cluster.query(node, control.check_requirements, facts.name)
     new = old.with_successors(facts.newer)
     earlier_failure = history.failure_of(cluster.read_history(facts.name), new.images)
     facts = replace(facts, images=read_images(cluster, node, new, old), earlier_failure=earlier_failure)
-    admission = gate.admit(cluster, facts.record, _updated_record(facts, options.timeout))
+    admission = gate.admit(cluster, facts.record, _updated_app(facts, facts.record, options.timeout))
     facts = replace(facts, questions=admission.questions)
     if not options.with_backup:
         return facts
@@ -161,8 +163,8 @@ def prepare_update(cluster: Cluster, facts: UpdateFacts, options: UpdateOptions)
 
 
 def gather_stack(
-    cluster: Cluster, name: str, record: DeploymentRecord, data_nodes: Collection[str], back_up: NodeBackup
-) -> UpdateFacts:
+    cluster: Cluster, name: str, record: StackRecord, data_nodes: Collection[str], back_up: NodeBackup
+) -> UpdateFacts[StackRecord]:
     """Return the facts for a stack. Raise Refused, with a kind of `registry_errors`."""
     resolved = _current_pins(cluster, cluster.manager, record)
     unavailable = list(resolved.errors.values())
@@ -172,7 +174,8 @@ def gather_stack(
 
 def _current_pins(cluster: Cluster, node: str, record: DeploymentRecord) -> ResolvedImages:
     """Return the current digests, and the errors of withdrawn images. Raise any other error of a registry."""
-    if version := record.version:
+    if isinstance(record, AppRecord):
+        version = record.version
         resolved = resolve_images(cluster, node, record.images, version.logins, version.images_with_platform)
     else:  # Swarm chooses nodes that can run an image
         resolved = resolve_images(cluster, node, record.images, {}, any_platform=record.images)
@@ -185,14 +188,14 @@ def _current_pins(cluster: Cluster, node: str, record: DeploymentRecord) -> Reso
     return ResolvedImages({image: pin for image, pin in resolved.pins.items() if image not in errors}, errors)
 
 
-def plan_update(facts: UpdateFacts, options: UpdateOptions) -> Plan:
+def plan_update(facts: UpdateFacts[DeploymentRecord], options: UpdateOptions) -> Plan:
     """Return the plan of an update. It deploys nothing if no tag has moved, or if a service is stopped."""
     name = facts.name
     old = facts.record
     plan = Plan(needs_confirmation=False, interrupt_hint=RELEASE_INTERRUPTED)
     if facts.unavailable:
         plan.follow_up.append(ReportUnavailable(list(facts.unavailable)))
-    if facts.has_new_logins:
+    if facts.has_new_logins and isinstance(old, AppRecord):
         plan.operations.append(StoreLogins(old))
     if not facts.newer:
         is_held_back = facts.unavailable or facts.has_rejected
@@ -205,28 +208,38 @@ def plan_update(facts: UpdateFacts, options: UpdateOptions) -> Plan:
     if failure := facts.earlier_failure:
         plan.notes.append(f"warning: this update failed on {rfc3339.local(failure.time)}: rpiomega history {name}")
 
-    new = _updated_record(facts, options.timeout)
     plan.operations += facts.questions
     plan.operations += _label_questions(facts)
-    if not options.new_data_path:
-        plan.operations += data_path_questions(old, new, facts.images)
-    if old.version:
-        start = Release(
-            new,
-            deployed=old,
-            fallback=old,
-            outcome="was updated",
-            unattended=options.origin == history.AUTOMATIC,
-        )
-        add_data(plan, start, facts.proposal, options.with_backup)
-        plan.operations.append(Attempt(start, options.origin, facts.images))
+    if isinstance(old, AppRecord):
+        _add_release(plan, facts, old, options)
     else:
-        _add_backup(plan, facts, options.with_backup)
-        plan.operations.append(DeployStack(name, new))
+        _add_deployment(plan, facts, old, options)
     return plan
 
 
-def _label_questions(facts: UpdateFacts) -> list[Question]:
+def _add_release(plan: Plan, facts: UpdateFacts[DeploymentRecord], old: AppRecord, options: UpdateOptions) -> None:
+    new = _updated_app(facts, old, options.timeout)
+    if not options.new_data_path:
+        plan.operations += data_path_questions(old, new, facts.images)
+    unattended = options.origin == history.AUTOMATIC
+    start = Release(new, deployed=old, fallback=old, outcome="was updated", unattended=unattended)
+    add_data(plan, start, facts.proposal, options.with_backup)
+    plan.operations.append(Attempt(start, options.origin, facts.images))
+
+
+def _add_deployment(plan: Plan, facts: UpdateFacts[DeploymentRecord], old: StackRecord, options: UpdateOptions) -> None:
+    compose = copy.deepcopy(old.compose)
+    for service in compose["services"].values():
+        service["image"] = facts.newer.get(service["image"], service["image"])
+    pins = {**old.images, **facts.pins}
+    new = replace(old, created=facts.now, timeout=options.timeout, images=pins, compose=compose)
+    if not options.new_data_path:
+        plan.operations += data_path_questions(old, new, facts.images)
+    _add_backup(plan, facts, options.with_backup)
+    plan.operations.append(DeployStack(facts.name, new))
+
+
+def _label_questions(facts: UpdateFacts[DeploymentRecord]) -> list[Question]:
     """Return a question for each new image that adds, changes or drops one of the `ImageFacts.control_labels`."""
     questions = []
     for old, new in facts.newer.items():
@@ -240,19 +253,13 @@ def _label_questions(facts: UpdateFacts) -> list[Question]:
     return questions
 
 
-def _updated_record(facts: UpdateFacts, timeout: int) -> DeploymentRecord:
-    old = facts.record
-    new = replace(old, created=facts.now, timeout=timeout, images={**old.images, **facts.pins})
-    if old.version:
-        version = with_declared_volumes(old.version.with_successors(facts.newer), facts.images, old.version)
-        return replace(new, version=version.rejecting(old.version.rejected))
-    compose = copy.deepcopy(old.compose)
-    for service in compose["services"].values():
-        service["image"] = facts.newer.get(service["image"], service["image"])
-    return replace(new, compose=compose)
+def _updated_app(facts: UpdateFacts[DeploymentRecord], old: AppRecord, timeout: int) -> AppRecord:
+    version = with_declared_volumes(old.version.with_successors(facts.newer), facts.images, old.version)
+    version = version.rejecting(old.version.rejected)
+    return replace(old, created=facts.now, timeout=timeout, images={**old.images, **facts.pins}, version=version)
 
 
-def _add_backup(plan: Plan, facts: UpdateFacts, with_backup: bool) -> None:
+def _add_backup(plan: Plan, facts: UpdateFacts[DeploymentRecord], with_backup: bool) -> None:
     """Add the backup of a stack's nodes to a plan, and a question if one of them has no backups."""
     nodes = set(facts.data_nodes)
     if nodes and not with_backup:
@@ -286,13 +293,13 @@ class ReportUnavailable(Operation):
 class StoreLogins(Operation):
     """Saves the renewed registry logins of an app's record, for its node's later pulls and update checks."""
 
-    record: DeploymentRecord
+    record: AppRecord
 
     def describe(self) -> list[str]:
         return [f"send the renewed registry login to {self.record.node}"]
 
     def run(self, cluster: Cluster) -> None:
-        version = self.record.app_version
+        version = self.record.version
         cluster.call(self.record.node, release.store_logins, version.name, version.logins)
         cluster.save_record(version.name, self.record)
 
@@ -328,7 +335,7 @@ class DeployStack(Operation):
     """Deploys the record of a stack. The manager's transaction rolls it back (`omega.swarm.stack.deployed`)."""
 
     name: str
-    record: DeploymentRecord
+    record: StackRecord
 
     def describe(self) -> list[str]:
         return [f"update the services of {self.name}, and return to the previous version if that fails"]

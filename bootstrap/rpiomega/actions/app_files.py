@@ -19,7 +19,7 @@ from typing import Any
 from omega.apps.node import control
 from omega.apps.node.file_access import ABSENT, AppFile, Owner, WriteOptions
 from omega.apps.records import in_progress
-from omega.apps.records.record_store import DeploymentRecord
+from omega.apps.records.record_store import AppRecord, DeploymentRecord
 from omega.apps.state import FINISHED, STOPPED, AppState
 from omega.core import file_stream, units
 from omega.core.compose_file import escaped
@@ -43,7 +43,7 @@ class DeployedApp:
     """An app with its current node. `service`: the one that the owner has named, or ""."""
 
     cluster: SshCluster
-    record: DeploymentRecord
+    record: AppRecord
     node: str
     service: str
 
@@ -53,7 +53,7 @@ class DeployedApp:
         cluster = SshCluster(session)
         name, service = _resolve(cluster, name)
         node = cluster.placement.app_node(name)
-        return cls(cluster, _record(session, name), node, service)
+        return cls(cluster, _app_record(session, name), node, service)
 
     @classmethod
     @contextlib.contextmanager
@@ -63,7 +63,7 @@ class DeployedApp:
         name, service = _resolve(cluster, name)
         with cluster.lock(name, timeout):
             node = cluster.placement.app_node(name)
-            yield cls(cluster, _record(session, name), node, service)
+            yield cls(cluster, _app_record(session, name), node, service)
 
     def locate(self, path: str) -> Location:
         """Return `locations.locate` of a path."""
@@ -88,10 +88,17 @@ def _record(session: Session, name: str) -> DeploymentRecord:
     return record
 
 
+def _app_record(session: Session, name: str) -> AppRecord:
+    record = _record(session, name)
+    if not isinstance(record, AppRecord):
+        raise BadInput(f"{name} is a stack, not an app", "`rpiomega ps` lists the apps")
+    return record
+
+
 def config(session: Session, name: str, with_secrets: bool) -> dict[str, Any]:
     """Return the Compose file of a deployed app or stack, from the master's record."""
     record = _record(session, name)
-    compose = escaped(record.version.compose) if record.version else record.compose
+    compose = escaped(record.version.compose) if isinstance(record, AppRecord) else record.compose
     compose = {key: section for key, section in compose.items() if section}
     return compose if with_secrets else redaction.redacted(compose, record.private_values)
 
@@ -261,7 +268,7 @@ def _offer_restart(app: DeployedApp, location: Location, timeout: int) -> None:
     if not services:
         session.say(f"{name} reads it at its next start")
         return
-    words = name if len(app.record.app_version.services) == len(services) else " ".join([name, *services])
+    words = name if len(app.record.version.services) == len(services) else " ".join([name, *services])
     if session.yes or session.ask(f"Restart {words}?", default=False):
         with app.cluster.lock(name, timeout):
             node = app.cluster.placement.app_node(name)

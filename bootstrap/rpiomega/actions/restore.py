@@ -44,9 +44,9 @@ def _affected_apps(session: Session, node: str, request: RestoreRequest) -> list
     if request.dry_run or request.app or not target or not lock.master_responds(session):
         return []
     apps = []
-    for name, record in sorted(records.read(session).items()):
+    for name, record in sorted(records.read_apps(session).items()):
         version = record.version
-        if not version or (record.node != node and not version.replicate):
+        if record.node != node and not version.replicate:
             continue
         is_volume = any(volume["name"] == target for volume in version.compose["volumes"].values())
         if is_volume or any(within(target, root) or within(root, target) for root in version.data_roots()):

@@ -9,7 +9,7 @@ from omega.apps import naming
 from omega.apps.node import url_probe
 from omega.apps.node.sealed import copies, definition, route
 from omega.apps.records.placement_history import AppBackup
-from omega.apps.records.record_store import DeploymentRecord
+from omega.apps.records.record_store import AppRecord
 from omega.apps.version import AppVersion
 from omega.core import units
 from omega.plans import backups, endpoints, gate
@@ -45,7 +45,7 @@ def start(session: Session, app: str, at: float, update: bool, timeout: int, all
     name = app + naming.TRY_SUFFIX
     if name in cluster.swarm.apps or name in cluster.swarm.stacks or name in session.site.all_nodes:
         raise Refused("name_taken", f"{name} is the name of another app, stack or node", "rename that one")
-    definition.require_sealable(record.app_version)
+    definition.require_sealable(record.version)
     urls = cluster.query(cluster.manager, route.preview, app, cluster.site.domain)
     session.require_backups()
     backup = backups.find(cluster, app, at)
@@ -89,23 +89,23 @@ def stop(session: Session, app: str) -> None:
         session.say(f"{app} has no copy on {record.node}")
 
 
-def _read_app(cluster: SshCluster, app: str) -> DeploymentRecord:
+def _read_app(cluster: SshCluster, app: str) -> AppRecord:
     """Return the record of an app, with the node that has it now."""
     records.require_own(cluster.session, app)
-    record = cluster.read_record(app)
-    if not record or not record.version:
+    record = cluster.read_app_records().get(app)
+    if not record:
         raise BadInput(f"there is no app {app}", "`rpiomega ps` lists the apps; a stack cannot be copied")
     return replace(record, node=cluster.placement.app_node(app))
 
 
-def _end(cluster: SshCluster, record: DeploymentRecord) -> bool:
-    cluster.call(cluster.manager, route.remove, record.app_version.name)
-    return cluster.call(record.node, copies.end, record.app_version.name)
+def _end(cluster: SshCluster, record: AppRecord) -> bool:
+    cluster.call(cluster.manager, route.remove, record.version.name)
+    return cluster.call(record.node, copies.end, record.version.name)
 
 
-def _writer(cluster: SshCluster, record: DeploymentRecord, backup: AppBackup, allow: tuple[str, ...]) -> AppVersion:
+def _writer(cluster: SshCluster, record: AppRecord, backup: AppBackup, allow: tuple[str, ...]) -> AppVersion:
     """Return the version that wrote a backup. The backup tells only its ID; the version comes from the master."""
-    current = record.app_version
+    current = record.version
     version_id = backups.read_contents(cluster, current.name, backup).version
     if version_id == current.id:
         return current
@@ -114,7 +114,7 @@ def _writer(cluster: SshCluster, record: DeploymentRecord, backup: AppBackup, al
         cluster.warn("warning: the master no longer has the version that wrote this data: starting the current one")
         return current
     cluster.say("an earlier version wrote this backup: the copy runs that version")
-    version = earlier.app_version
+    version = earlier.version
     definition.require_sealable(version)
     cluster.execute(Plan([*gate.admit_copy(cluster, record, earlier, allow)], needs_confirmation=False))
     # The copy gets today's routes, with today's logins in front of them.
@@ -124,26 +124,26 @@ def _writer(cluster: SshCluster, record: DeploymentRecord, backup: AppBackup, al
     return version
 
 
-def _newest_version(cluster: SshCluster, record: DeploymentRecord) -> AppVersion:
+def _newest_version(cluster: SshCluster, record: AppRecord) -> AppVersion:
     """Return the version that an update would install, and pull its images."""
-    current = record.app_version
+    current = record.version
     # With the images that were rolled back: a copy is the place to examine them.
     facts = gather_app(cluster, current.name, record, UpdateOptions(record.timeout, with_backup=False, retry=True))
     for error in facts.unavailable:
         cluster.warn(f"warning: {error.message}")
     for change in facts.changes or ["no newer image is available: the copy runs the deployed ones"]:
         cluster.say(f"{current.name}: {change}")
-    version = facts.record.app_version.with_successors(facts.newer)
+    version = facts.record.version.with_successors(facts.newer)
     images = facts.images or read_images(cluster, record.node, version, current)
     return with_declared_volumes(version, images, current)
 
 
-def _publish(cluster: SshCluster, record: DeploymentRecord, version: AppVersion, urls: list[str]) -> None:
+def _publish(cluster: SshCluster, record: AppRecord, version: AppVersion, urls: list[str]) -> None:
     """Create the route, and request its URLs. Raise Refused (``other_routes``, ``no_answer``)."""
     name = version.name + naming.TRY_SUFFIX
     # A router names its target by position, so that of an open page could lead to a service that needs a login.
     targets = [forward.service for forward in version.forwards]
-    if targets != [forward.service for forward in record.app_version.forwards]:
+    if targets != [forward.service for forward in record.version.forwards]:
         cause = f"{name} runs, but has no URL: that version had routes to other services"
         raise Refused("other_routes", cause, f"use `rpiomega exec {name} SERVICE`, or a later backup")
     node_id = cluster.placement.node_id(record.node)

@@ -1,4 +1,4 @@
-"""A project's routes, and the service that supervises an app."""
+"""The routes of a project."""
 
 from __future__ import annotations
 
@@ -9,17 +9,10 @@ from typing import Any
 
 from omega.apps import naming
 from omega.apps.naming import host_name
-from omega.apps.version import AppVersion, Forward
+from omega.apps.version import Forward
 from omega.core import routes
-from omega.core.compose_file import escaped
-from omega.core.service_data import HERE
 from rpiomega.apps.compose import Project, all_labels
-from rpiomega.apps.stack import FORMAT
 
-# The task counts as running once the app has started. The second probe never ends: each one writes to the card.
-HEALTH_CHECK = "until [ -e /started ]; do sleep 1; done; mkdir /reported || exec sleep infinity"
-# To reach data of any owner, to enter the node's file system, and to start and stop HAProxy as another user.
-SUPERVISOR_CAPABILITIES = ("DAC_OVERRIDE", "KILL", "SETGID", "SETUID", "SYS_CHROOT")
 _ROUTER = re.compile(r"traefik\.(http|tcp)\.routers\.([^.]+)\.(.+)", re.IGNORECASE)
 _SERVICE = re.compile(r"traefik\.(http|tcp)\.services\.([^.]+)\.(.+)", re.IGNORECASE)
 _PORT = "loadbalancer.server.port"
@@ -108,50 +101,3 @@ class Routes:
         if (forward := Forward(service, int(port))) not in self.forwards:
             self.forwards.append(forward)
         return naming.FIRST_FORWARD_PORT + self.forwards.index(forward)
-
-
-def supervisor_stack(version: AppVersion, routed: Routes, remote_node: str = "") -> dict[str, Any]:
-    """Return the stack that supervises an app. It is the same for all versions that have the same services and routes.
-
-    :param remote_node: the app's node if it is remote; at home, the label of the app's folder pins the service
-    """
-    app = version.name
-    targets = [(version.endpoint(forward.service), forward.port) for forward in version.forwards]
-    service: dict[str, Any] = {
-        "image": naming.SUPERVISOR_IMAGE,
-        "entrypoint": ["/bin/sh", "/usr/local/lib/rpiomega/supervisor.sh", app],
-        "environment": {"FORWARDS": naming.digest(targets)},  # a change replaces the task
-        "volumes": [
-            {"type": "bind", "source": "/", "target": "/host", "bind": {"propagation": "rslave"}},
-            {"type": "bind", "source": naming.folder_of(app), "target": "/data"},
-            # All that HAProxy sees of the node; see salt/apps/files/supervisor.sh.
-            {"type": "bind", "source": "/sbin", "target": "/proxy/sbin", "read_only": True},
-            {"type": "bind", "source": "/usr/lib", "target": "/proxy/usr/lib", "read_only": True},
-        ],
-        "cap_drop": ["ALL"],
-        "cap_add": list(SUPERVISOR_CAPABILITIES),
-        "healthcheck": {"test": ["CMD-SHELL", HEALTH_CHECK], "interval": "1s", "timeout": "100000h"},
-        "stop_grace_period": "10m",
-        "labels": {naming.SUPERVISOR_LABEL: app},
-        "networks": ["host"],  # with a route, `omega.swarm.stack.routing` replaces it with the ingress's
-        "deploy": {
-            "endpoint_mode": "dnsrr",
-            "update_config": {"order": "start-first", "monitor": "1s"},
-            "labels": {
-                **routed.labels,
-                naming.SUPERVISOR_LABEL: app,
-                naming.SERVICES_LABEL: ",".join(sorted(version.services)),
-            },
-        },
-    }
-    if version.address:
-        service["deploy"]["labels"][naming.ADDRESS_LABEL] = version.address
-    if version.replicate:
-        # Swarm's default of 5 s would delay a failover. Other apps keep it: without a disk, they retry for days.
-        service["deploy"]["restart_policy"] = {"delay": "1s"}
-    if routed.extension:
-        service[routes.EXTENSION] = routed.extension
-    constraint = f"node.hostname == {remote_node}" if remote_node else f"node.labels.{naming.label_of(app)}=={HERE}"
-    service["deploy"]["placement"] = {"constraints": [constraint]}
-    networks = {"host": {"external": True, "name": "host"}}
-    return dict(escaped({"version": FORMAT, "services": {naming.SUPERVISOR: service}, "networks": networks}))

@@ -14,7 +14,7 @@ from urllib.parse import unquote
 from omega.apps import naming
 from omega.apps.mounts import bound_directory, normalized
 from omega.apps.node.file_access import AppFile, Owner
-from omega.apps.records.record_store import DeploymentRecord
+from omega.apps.records.record_store import AppRecord
 from omega.apps.version import AppVersion
 from omega.core.service_data import is_system_path, within
 from rpiomega.apps.app import place_in_folder
@@ -84,14 +84,14 @@ class Location:
             raise BadInput(cause, "change it in the project's folder, then run `rpiomega deploy`")
 
 
-def locate(record: DeploymentRecord, path: str, service: str = "") -> Location:
+def locate(record: AppRecord, path: str, service: str = "") -> Location:
     """
     Return the location of a path as a container sees it, or else as the Compose file writes it.
 
     :param service: consider only this service's mounts
     :raises BadInput: the path is in no mount, or services have different files there; its notes list the mounts
     """
-    version = record.app_version
+    version = record.version
     app = version.name
     everyones = [mount for name in version.services for mount in _mounts(version, name)]
     mounts = [mount for mount in everyones if service in ("", mount.service)]
@@ -142,10 +142,10 @@ def _in_containers(app: str, mounts: list[ServiceMount], path: str) -> dict[Serv
     return found
 
 
-def _in_compose_file(record: DeploymentRecord, mounts: list[ServiceMount], path: str) -> dict[ServiceMount, AppFile]:
-    app = record.app_version.name
+def _in_compose_file(record: AppRecord, mounts: list[ServiceMount], path: str) -> dict[ServiceMount, AppFile]:
+    app = record.version.name
     written = normalized(path)
-    is_volume = written.partition("/")[0] in record.app_version.compose["volumes"] and not path.startswith(".")
+    is_volume = written.partition("/")[0] in record.version.compose["volumes"] and not path.startswith(".")
     if not is_volume and not path.startswith("/"):
         project = Path(record.source).parent
         local = Path(os.path.normpath(project / os.path.expanduser(path)))

@@ -267,8 +267,7 @@ def restricted_ports(record: DeploymentRecord, is_restricted: Restriction) -> li
     """Return the restricted ports of a node that a deployment also serves under the name that `deploy` has given it."""
     if not record.web_port:
         return []
-    services = record.version.services if record.version else record.compose["services"]
-    service = services.get(record.web_port.service, {})
+    service = record.services.get(record.web_port.service, {})
     ports = [record.web_port.port] if service.get("network_mode") == "host" else []
     for port in _tcp_ports(service):
         if port["target"] == record.web_port.port:

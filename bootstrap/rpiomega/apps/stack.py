@@ -37,7 +37,7 @@ SECRET_HASH_ROUNDS = 100_000  # a secret's name is not secret, so guessing the c
 
 @dataclass
 class Stack:
-    """A converted project. `omega.apps.records.record_store.DeploymentRecord` describes the first three fields."""
+    """A converted project. `omega.apps.records.record_store.StackRecord` describes the first three fields."""
 
     compose: dict[str, Any] = field(repr=False)
     files: dict[str, str] = field(default_factory=dict, repr=False)

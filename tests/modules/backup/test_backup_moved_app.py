@@ -22,7 +22,7 @@ from omega.apps.node.file_access import AppFile
 from omega.apps.node.runtime import App
 from omega.apps.records import record_store
 from omega.apps.records.placement_history import MANAGERS
-from omega.apps.records.record_store import DeploymentRecord
+from omega.apps.records.record_store import AppRecord
 from omega.apps.trees import Tree
 from omega.apps.version import AppVersion
 from omega.backup import history, retention, save
@@ -63,7 +63,7 @@ class Master:
         (root / "backup").mkdir()
         record.save(f"{root}/backup")
         version = AppVersion({"name": "shop", "services": {}, "volumes": {"db": {"name": "shop_db"}}})
-        record_store.save(str(root), "shop", DeploymentRecord(1.0, 1, False, {}, {}, [], version=version, node="a"))
+        record_store.save(str(root), "shop", AppRecord(1.0, 1, version=version, node="a").to_text())
 
     def assign(self, *assignments):
         entries = [{"node": node, "since": day * DAY} for node, day in assignments]
@@ -134,7 +134,7 @@ def test_a_run_that_failed_halfway_is_marked(master):
 
 def test_a_backup_includes_the_volumes_of_earlier_versions(master):
     version = AppVersion({"name": "shop", "services": {}, "volumes": {}})
-    record_store.save(str(master.root), "shop", DeploymentRecord(2.0, 1, False, {}, {}, [], version=version, node="a"))
+    record_store.save(str(master.root), "shop", AppRecord(2.0, 1, version=version, node="a").to_text())
     master.back_up("a", 1, volumes=(FOLDER, "shop_db", "other_db"))
     master.back_up("a", 2)
     backups = master.catalog().backups("shop")

@@ -17,7 +17,6 @@ from urllib.parse import urlsplit
 import formula_minion
 import pytest
 import salt.loader
-import yaml
 
 from omega.core import routes
 from omega.core.polling import until
@@ -134,11 +133,9 @@ def render(tmp_path_factory, machine_grains):
     return render
 
 
-def service_specs(folder):
+def service_specs():
     """Return two services as `deploy` creates them, and one that was created by hand."""
-    path = folder / "compose.yaml"
-    path.write_text(yaml.safe_dump({"services": {"web": {"x-ingress": EXTENSION}}}))
-    routing = Routing("apps", [str(path)], SITE)
+    routing = Routing("apps", {"web": EXTENSION}, SITE)
     common = {"TaskTemplate": {}, "EndpointSpec": {"Mode": "dnsrr"}}
     return [
         routing.routed({"Name": "apps_web", **common}),
@@ -187,7 +184,7 @@ def running(command):
 def traefik(network, render, tmp_path_factory):
     """The network, with Traefik on its node. The apps `down` and `public-down` have no task."""
     folder = tmp_path_factory.mktemp("traefik")
-    specs = service_specs(folder)
+    specs = service_specs()
     states, _ = render()
     public_rules = ["Host(`public-down.local`)", "Host(`a.local`) && Path(`/{{ fail }}`)"]
     public_rules += [rule for spec in specs for rule in routes.public_rules(spec)]

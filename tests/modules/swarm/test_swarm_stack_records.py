@@ -11,8 +11,10 @@ import stack_site
 from dockerds import missing
 from stack_site import small, writes
 
+from omega.apps import naming
 from omega.apps.records import record_store
-from omega.apps.records.record_store import DeploymentRecord
+from omega.apps.records.record_store import AppRecord, StackRecord
+from omega.apps.version import AppVersion
 from omega.core import execution, job
 from omega.core.dockerd import STACK_NAME
 from omega.swarm.stack import tasks
@@ -31,7 +33,7 @@ def record_of(version, *more_services, **service):
     compose["services"] |= dict.fromkeys(more_services, compose["services"]["app"])
     compose["configs"] = {"settings": {"name": config, "file": config, "labels": {record_store.VERSIONED: "true"}}}
     files = {config: base64.b64encode(version.encode()).decode()}
-    return DeploymentRecord(time.time(), 180, False, compose, files, private_values=[]).to_text()
+    return StackRecord(time.time(), 180, compose=compose, files=files).to_text()
 
 
 class Workstation:
@@ -126,3 +128,30 @@ def test_an_outdated_record_undoes_neither_a_deployment_nor_a_removal(workstatio
     workstation.records[NAME] = first
     assert len(workstation.apply()["warnings"]) == 1
     assert workstation.objects() == set()
+
+
+def test_an_apps_supervisor_is_created_once_and_repaired_by_an_apply(site, workstation, engine):
+    """It gets no task, because no node has the app's data."""
+
+    def record(*services, **fields):
+        version = AppVersion({"name": NAME, "services": dict.fromkeys(services, {})}, **fields)
+        return AppRecord(time.time(), 180, version=version).to_text()
+
+    def deployed_spec():
+        (service,) = engine.listed("services", {"label": f"{STACK_NAME}={NAME}"})
+        return service["Spec"]
+
+    written = writes(site)
+    assert list(workstation.deploy(record("web"), test=True)["changes"]) == ["service shop_supervisor"]
+    assert writes(site) == written
+
+    for text in (record("web"), record("web", "db", replicate="auto")):
+        assert "error" not in workstation.deploy(text, wait=False)
+        assert workstation.records == {NAME: text}
+        assert workstation.apply()["changes"] == {}
+    spec = deployed_spec()
+    assert spec["Labels"][naming.SERVICES_LABEL] == "db,web"
+
+    engine.update_service("shop_supervisor", lambda old: {**old, "Mode": {"Replicated": {"Replicas": 0}}})
+    assert workstation.apply()["changes"]
+    assert deployed_spec() == spec

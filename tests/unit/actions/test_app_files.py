@@ -20,8 +20,8 @@ def test_no_password_is_in_a_traceback_or_reaches_a_candidate_node():
     version = version_of(logins=secret)
     version.services["web"]["labels"] = {service_data.LABEL: service_data.SHARED, **secret}
     version.compose["volumes"]["share"] = {"name": "share", "driver_opts": {"type": "cifs", "o": "password=hunter2"}}
-    record = replace(record_of(version), compose=secret, files=secret, private_values=["hunter2"])
-    assert "hunter2" not in repr(record)
+    record = replace(record_of(version), routes=record_store.AppRoutes(secret), private_values=["hunter2"])
+    assert "hunter2" not in repr([record, record_store.StackRecord(0, 0, compose=secret, files=secret)])
     assert "hunter2" not in version.without_settings().to_text()
     assert version.without_settings().paths() == version.paths()
 
@@ -66,15 +66,15 @@ def test_a_record_is_private_and_its_history_outlives_it(tmp_path, monkeypatch):
     monkeypatch.setattr(record_store, "PILLAR_CACHE", str(tmp_path))
     secrets = str(tmp_path)
     record = record_of(version_of(files={"/config": ProjectFile(ALWAYS, "1")}))
-    stack = replace(record, version=None)
-    record_store.save(secrets, APP, record)
-    record_store.save(secrets, "stack", stack)
+    stack = record_store.StackRecord(0, 0, compose={"services": {}})
+    record_store.save(secrets, APP, record.to_text())
+    record_store.save(secrets, "stack", stack.to_text())
     record_store.write(secrets, "damaged", "{")
     assert record_store.parse_all(record_store.read_all(secrets)) == {APP: record, "stack": stack}
     assert not [path for path in tmp_path.rglob("*") if path.stat().st_mode & 0o077]
 
     record_store.save(secrets, APP, None)
-    earlier = Path(record_store.history_path(secrets, APP, record.app_version.id))
+    earlier = Path(record_store.history_path(secrets, APP, record.version.id))
     assert earlier.read_text() == record.to_text()
     (tmp_path / "a.p").touch()
     record_store.delete_history(secrets, APP)
@@ -87,7 +87,7 @@ def test_the_history_keeps_the_versions_that_were_deployed_last(tmp_path, monkey
     monkeypatch.setattr(record_store, "HISTORY_LENGTH", 2)
     history = Path(record_store.history_path(str(tmp_path), APP))
     for second, image in enumerate(["one", "two", "one", "three"]):
-        record_store.save(str(tmp_path), APP, record_of(version_of(image)))
+        record_store.save(str(tmp_path), APP, record_of(version_of(image)).to_text())
         os.utime(history / version_of(image).id, (second, second))
     assert {path.name for path in history.iterdir()} == {version_of("one").id, version_of("three").id}
 

@@ -11,7 +11,7 @@ from click.testing import CliRunner
 from fake_node import FakeNode
 from public_keys import public_key
 
-from omega.apps.records.record_store import DeploymentRecord
+from omega.apps.records.record_store import StackRecord
 from omega.apps.version import WebPort
 from rpiomega.actions import apply, states
 from rpiomega.actions.deploy import records
@@ -126,7 +126,7 @@ def test_the_nodes_that_miss_a_new_revocation_are_named(cluster, capsys, monkeyp
 @pytest.mark.parametrize(("port", "is_new", "warns"), [(8080, True, True), (8080, False, False), (3000, True, False)])
 def test_a_name_that_gets_around_a_new_restriction_is_reported(cluster, capsys, monkeypatch, port, is_new, warns):
     compose = {"services": {"web": {"ports": [{"published": 8080, "target": 3000}]}}}
-    record = DeploymentRecord(0, 0, False, compose, {}, [], web_port=WebPort("web", 3000))
+    record = StackRecord(0, 0, compose=compose, web_port=WebPort("web", 3000))
     monkeypatch.setattr(records, "read", lambda session: {"shop": record})
     cluster.edit(ingress={"address": "10.0.0.99"}, firewall={"allow": {f"{port}/tcp": []}})
     if not is_new:

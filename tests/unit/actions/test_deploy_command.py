@@ -69,7 +69,7 @@ def run(tmp_path, monkeypatch):
             in_progress.announce: [],
             images.resolve: {"nginx": Resolution(DIGEST)},
             url_probe.request_all: lambda node, call: dict.fromkeys(call["targets"], Answer(urls_work)),
-            record_store.save: lambda node, call: saved.append((node.remote.name, call["name"], call["record"])),
+            record_store.save: lambda node, call: saved.append((node.remote.name, call["name"], call["text"])),
         }
         FakeNode({**answers, "swarm.deploy_stack": call, "swarm.remove_stack": call}).install(monkeypatch)
         result = CliRunner().invoke(cli.main, [*arguments, "--site", "site.sls"])
@@ -83,7 +83,7 @@ def test_a_deployment_is_one_call_and_saves_the_record_on_the_master(run):
     result = run("deploy", answer=DEPLOYED, commit=True)
     assert result.exit_code == 0, result.output
     ((manager, request),) = result.calls
-    assert (manager, result.saved) == ("a", [("m", "shop", json.loads(request["record"]))])
+    assert (manager, result.saved) == ("a", [("m", "shop", request["record"])])
     assert {"http://192.168.1.11:8080", "https://shop.local"} <= set(result.output.split())
     assert "hunter2" not in result.output
 
@@ -96,7 +96,7 @@ def test_a_url_that_does_not_answer_fails_the_command(run):
 def test_a_redeployment_keeps_the_digests_unless_it_pulls(run):
     def deployed(*options, previous=None):
         result = run("deploy", *options, answer=DEPLOYED, previous=previous)
-        return record_store.DeploymentRecord.from_text(result.calls[0][1]["record"])
+        return record_store.parse(result.calls[0][1]["record"])
 
     old = dataclasses.replace(deployed(), images={"nginx": "nginx@old"})
     records = [deployed(*options, previous=old) for options in ([], ["--pull"])]
@@ -104,7 +104,7 @@ def test_a_redeployment_keeps_the_digests_unless_it_pulls(run):
 
 
 def test_neither_the_project_nor_the_kind_changes_without_consent(run):
-    first = record_store.DeploymentRecord.from_text(run("deploy", answer=DEPLOYED).calls[0][1]["record"])
+    first = record_store.parse(run("deploy", answer=DEPLOYED).calls[0][1]["record"])
     other = dataclasses.replace(first, source="/elsewhere/compose.yaml")
     results = [
         run("deploy", *options, answer=DEPLOYED, previous=other) for options in ([], ["--yes", "--kind=app"], ["--yes"])
@@ -119,7 +119,7 @@ def test_a_permission_is_needed_once_and_yes_does_not_give_it(run, tmp_path):
 
     photos, more = "volumes: ['/mnt/photos:/a']", "volumes: ['/mnt/photos:/a'], cap_add: [ALL]"
     assert "path:/mnt/photos" in deploy(photos, "--dry-run").output
-    first = record_store.DeploymentRecord.from_text(deploy(photos, "--allow=path:/mnt/photos").calls[0][1]["record"])
+    first = record_store.parse(deploy(photos, "--allow=path:/mnt/photos").calls[0][1]["record"])
     results = [
         deploy(photos),
         deploy(photos, previous=first),
@@ -135,7 +135,7 @@ def test_a_public_route_that_becomes_wider_needs_its_permission_again(run, tmp_p
         (tmp_path / "compose.yaml").write_text(json.dumps({"name": "shop", "services": {"web": service}}))
         return run("deploy", "--kind=stack", *options, answer=DEPLOYED, previous=previous)
 
-    first = record_store.DeploymentRecord.from_text(deploy(80, "--allow=public:shop").calls[0][1]["record"])
+    first = record_store.parse(deploy(80, "--allow=public:shop").calls[0][1]["record"])
     assert deploy(80, previous=first).calls
     assert not deploy(9000, "--yes", previous=first).calls
     assert deploy(9000, "--allow=public:shop", previous=first).calls
@@ -144,7 +144,7 @@ def test_a_public_route_that_becomes_wider_needs_its_permission_again(run, tmp_p
 def test_a_project_does_not_inherit_the_permissions_of_the_one_that_it_replaces(run, tmp_path):
     (tmp_path / "compose.yaml").write_text("name: shop\nservices: {web: {image: nginx, cap_add: [ALL]}}")
     first = run("deploy", "--kind=stack", "--allow=all", answer=DEPLOYED)
-    record = record_store.DeploymentRecord.from_text(first.calls[0][1]["record"])
+    record = record_store.parse(first.calls[0][1]["record"])
     other = dataclasses.replace(record, source="/elsewhere/compose.yaml")
     result = run("deploy", "--yes", answer=DEPLOYED, previous=other)
     assert (result.exit_code, result.calls) == (2, [])

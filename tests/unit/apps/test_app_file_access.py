@@ -10,7 +10,7 @@ from simulated_docker import SimulatedNode, version_of
 from omega.apps import mounts, naming
 from omega.apps.node import file_access
 from omega.apps.node.file_access import AppFile, Owner, WriteOptions
-from omega.apps.records.record_store import DeploymentRecord
+from omega.apps.records.record_store import AppRecord
 from omega.core import file_stream, files
 from omega.core.errors import BadInput, Failure, Refused
 from omega.core.file_stream import FILE, Header
@@ -32,7 +32,7 @@ as_root = pytest.mark.skipif(os.geteuid() != 0, reason="owners are set by root")
 def locate(path, service=""):
     volumes = [{"type": "bind", "source": source, "target": target} for target, source in BINDS.items()]
     version = version_of(service={"volumes": volumes, "tmpfs": ["/pictures/tmp"]})
-    record = DeploymentRecord(0, 0, False, {}, {}, [], source="/projects/shop/compose.yaml", version=version)
+    record = AppRecord(0, 0, source="/projects/shop/compose.yaml", version=version)
     return locations.locate(record, path, service)
 
 

@@ -36,8 +36,7 @@ def candidates(requested="", replicate="", network="own", **changes):
     version.compose["networks"]["default"] = {"name": network}
     blog = version_of()
     blog.compose["networks"]["default"] = {"name": "shared"}
-    stack = replace(record_of(blog), version=None)
-    others = {"stack": stack, APP: record_of(version, node="b"), "blog": record_of(blog, node="b")}
+    others = {APP: record_of(version, node="b"), "blog": record_of(blog, node="b")}
     return candidate_nodes(SITE, swarm(**changes), version, requested, others)
 
 

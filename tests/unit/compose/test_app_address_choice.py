@@ -28,7 +28,6 @@ def record_at(own):
     record = record_of(version_of(address=own))
     if own:
         record.permissions[f"address:{own}"] = ""
-        record.compose["services"][naming.SUPERVISOR]["deploy"]["labels"][naming.ADDRESS_LABEL] = own
     return record
 
 

@@ -204,13 +204,12 @@ def test_variables_that_a_stacks_diff_could_show_are_private(project):
 
 
 @pytest.mark.parametrize("name", ["uptime-kuma", "vaultwarden", "grafana"])
-def test_an_example_is_an_app_with_the_name_that_its_comment_promises(name, tmp_path):
+def test_an_example_is_an_app_with_the_name_that_its_comment_promises(name):
     path = Path(__file__).parents[3] / "examples" / name / "compose.yaml"
     loaded = compose.load([path], environment={"ADMIN_PASSWORD": "two"})
     assert compose.swarm_features(loaded) == []
-    supervisor = tmp_path / "compose.yml"
-    supervisor.write_text(yaml.safe_dump(ingress.supervisor_stack(version(loaded), ingress.Routes(loaded, {}))))
-    routing = Routing(name, [str(supervisor)], {"ingress": {"address": "192.168.1.20"}})
+    entries = ingress.Routes(loaded, {}).extension
+    routing = Routing(name, {"supervisor": entries}, {"ingress": {"address": "192.168.1.20"}})
     (host,) = routes.hosts(routing.routed({"Name": f"{name}_supervisor", "TaskTemplate": {}}))
     assert f"https://{host}" in path.read_text()
 
@@ -240,14 +239,15 @@ AWKWARD_SERVICE = {
 def test_values_reach_docker_unchanged(project, tmp_path, kind):
     override = yaml.safe_dump({"services": {"web": compose_file.escaped(AWKWARD_SERVICE)}}, default_style='"')
     loaded = project(files={"compose.override.yaml": override})
-    record = record_store.DeploymentRecord(0, 0, False, stack.convert(loaded).compose, {}, [], version=version(loaded))
     if kind == "app":
+        record = record_store.AppRecord(0, 0, version=version(loaded))
         in_pillar = record_store.apps_on({"shop": record.to_text()}, "")["shop"]
         assert AppVersion.from_text(in_pillar) == record.version
         path = tmp_path / "compose.json"
         path.write_text(in_pillar, encoding="utf-8")
     else:
-        path = Files(record.from_text(record.to_text()).compose, tmp_path, fetch=None).paths[0]
+        record = record_store.StackRecord(0, 0, compose=stack.convert(loaded).compose)
+        path = Files(record_store.parse(record.to_text()).compose, tmp_path, fetch=None).paths[0]
     output = subprocess.check_output([*compose._program(), f"--file={path}", "config", "--format=json"])
     service = json.loads(output.replace(b"$$", b"$"))["services"]["web"]
     assert service["environment"] == AWKWARD_SERVICE["environment"]

@@ -13,7 +13,7 @@ from simulated_apps import SimulatedCluster, bind
 from omega.apps import validation
 from omega.apps.mounts import Mount
 from omega.apps.permissions import ROOT, Footprint, compare, is_root
-from omega.apps.records.record_store import DeploymentRecord
+from omega.apps.records.record_store import AppRecord, AppRoutes, StackRecord
 from omega.plans import gate, permission_summary
 from rpiomega import site as sites
 from rpiomega.actions.deploy.cluster import site_facts
@@ -45,12 +45,14 @@ def record_of(loaded, site, is_stack=False):
     version = None if is_stack else app.convert(loaded).version
     converted = version.compose if version else stack.convert(loaded).compose
     own = permissions.wanted(loaded, converted, site, is_stack, ["shop", "shop-old", "vault"])
-    return DeploymentRecord(0, 0, False, converted if is_stack else {}, {}, [], version=version, permissions=own)
+    if is_stack:
+        return StackRecord(0, 0, compose=converted, permissions=own)
+    return AppRecord(0, 0, version=version, permissions=own)
 
 
 def mounting(mounted):
     volumes = [bind(mount.path, read_only=not mount.writable) for mount in mounted]
-    return DeploymentRecord(0, 0, False, {"services": {"web": {"volumes": volumes}}}, {}, [])
+    return StackRecord(0, 0, compose={"services": {"web": {"volumes": volumes}}})
 
 
 def wanted(loaded, site, is_stack=False, shop=(), tv=()):
@@ -60,8 +62,9 @@ def wanted(loaded, site, is_stack=False, shop=(), tv=()):
 def routed(loaded, site):
     routes = ingress.Routes(loaded, {})
     version = dataclasses.replace(test_compose.version(loaded), forwards=routes.forwards)
-    supervisor = ingress.supervisor_stack(version, routes)
-    return dataclasses.replace(record_of(loaded, site), version=version, compose=supervisor)
+    return dataclasses.replace(
+        record_of(loaded, site), version=version, routes=AppRoutes(routes.labels, routes.extension)
+    )
 
 
 def request_of(site, previous=None, allowed=()):
@@ -343,7 +346,7 @@ def test_a_later_deployment_raises_no_question_for_an_earlier_one(project, site)
 def test_a_project_cannot_take_a_shared_network_or_volume_by_its_own_name(project, site, is_stack):
     own = record_of(project("volumes: ['db:/db']", "volumes: {db: {}}"), site, is_stack)
     other = {"networks": {"a": {"name": "shop_default", "external": True}}, "volumes": {"b": {"name": "shop_db"}}}
-    neighbours = [Footprint.of("tv", DeploymentRecord(0, 0, False, other, {}, []))]
+    neighbours = [Footprint.of("tv", StackRecord(0, 0, compose=other))]
     assert compare("shop", None, own, neighbours).missing.keys() == {"network:shop_default", "volume:shop_db"}
     assert not compare("shop", own, own, neighbours).missing  # tv had to ask
 
@@ -399,9 +402,8 @@ def test_a_restore_does_not_share_a_route_again(project, site):
     assert gate.admit(SimulatedCluster(), shared, shared).record == shared
 
     restored = gate.admit(SimulatedCluster(), routed(project(""), site), shared).record
-    supervisor = restored.compose["services"]["supervisor"]
-    assert "public" not in supervisor["x-ingress"][0]
-    assert supervisor["deploy"]["labels"][entry_points] == "websecure"
+    assert "public" not in restored.routes.entries[0]
+    assert restored.routes.labels[entry_points] == "websecure"
     assert restored.permissions == {}
 
 

@@ -173,7 +173,7 @@ def test_without_receivers_the_events_and_status_tell_until_the_owner_has_update
     home.nights(2)
     assert [event.severity for event in events.read(events.PATH)] == [FAILED]
     for image, problems in ((OLD, 1), (NEW, 0)):
-        journal.record_store.save(layout.SECRETS, APP, record_of(version_of(image), auto_update=True))
+        journal.record_store.save(layout.SECRETS, APP, record_of(version_of(image), auto_update=True).to_text())
         assert len(journal.open_problems()) == problems
 
 

@@ -20,13 +20,11 @@ from simulated_apps import (
 )
 from test_app_plans import assert_runs, deploy, deployed, restore, update, writers
 
-from omega.apps import naming
 from omega.apps.node.checkpoints.model import COPY, FAILED, Checkpoint, Proposal
 from omega.apps.node.images.images import Resolution
 from omega.apps.node.preflight import NodeReport
 from omega.apps.ownership import LIBRARY, OWN
 from omega.apps.records import history, record_store
-from omega.core import routes
 from omega.core.errors import BadInput, Refused
 from omega.plans import kept
 from omega.plans.deploy import DeployFacts, plan_deploy, with_removed
@@ -220,7 +218,7 @@ def test_a_rollback_starts_neither_on_other_data_than_was_asked_for_nor_on_none(
 @pytest.mark.parametrize("go_back", [roll_back, restore, restore_kept])
 def test_d9_no_way_back_returns_a_permission_or_a_public_route_unasked(cluster, go_back):
     wide = record_of(version_of(), permissions={"privileged": "", "public:shop": ""})
-    wide.compose["services"][naming.SUPERVISOR][routes.EXTENSION][0]["public"] = True
+    wide.routes.entries[0]["public"] = True
     deploy(cluster, wide)
     cluster.back_up(["a"])
     update(cluster)
@@ -276,7 +274,7 @@ def test_failures_do_not_displace_a_working_version_from_the_history(cluster, tm
     monkeypatch.setattr(record_store, "HISTORY_LENGTH", 2)
     for time, outcome in enumerate([history.OK, history.UNCONFIRMED, history.FAILED, history.FAILED]):
         history.append(str(tmp_path), APP, replace(cluster.entries[0], time=time, outcome=outcome), "other")
-        record_store.save(str(tmp_path), APP, cluster.record)
+        record_store.save(str(tmp_path), APP, cluster.record.to_text())
     assert [entry.number for entry in history.read(str(tmp_path), APP)] == [1, 3, 4]
     assert not record_store.read_earlier(str(tmp_path), APP, f"../{APP}.json")
 

@@ -23,13 +23,13 @@ from simulated_apps import (
     version_of,
 )
 
-from omega.apps import naming
 from omega.apps.node.images.images import Resolution
 from omega.apps.node.images.registry_errors import NOT_FOUND, UNREACHABLE, RegistryProblem
 from omega.apps.node.preflight import NodeReport
 from omega.apps.node.release import Activation
 from omega.apps.node.replicas import AUTO
 from omega.apps.ownership import LIBRARY, OWN
+from omega.apps.records.record_store import StackRecord
 from omega.core import routes
 from omega.core.errors import Failure, Refused
 from omega.core.service_data import LABEL, VOLUME, Data
@@ -53,7 +53,7 @@ def assert_runs(cluster, image):
     assert cluster.running == {"a": image}
     assert cluster.record.version == cluster.nodes["a"].installed
     assert cluster.record.images == {TAG: image}
-    assert cluster.record.compose == cluster.supervisor
+    assert cluster.record.routes == cluster.supervisor
     assert cluster.placement.holder(APP) == "a"
 
 
@@ -124,7 +124,7 @@ def test_the_next_command_finishes_an_interrupted_deployment_with_its_routes_and
     expected = cluster.record if dry_run else record
     cluster.dry_run = dry_run
     assert reconcile(cluster, "a", cluster.record) == record
-    assert (cluster.record, cluster.supervisor) == (expected, expected.compose)
+    assert (cluster.record, cluster.supervisor) == (expected, expected.routes)
 
 
 def test_a_node_cannot_finish_a_deployment_that_has_failed():
@@ -360,7 +360,7 @@ def test_each_image_is_pinned_or_has_an_error():
 def test_a_stack_is_updated_after_a_backup_of_all_its_nodes():
     cluster = SimulatedCluster()
     stack = {"services": {"web": {"image": OLD}, "built": {"image": "built"}}}
-    record = replace(record_of(version_of()), version=None, compose=stack)
+    record = StackRecord(1.0, TIMEOUT, images={TAG: OLD}, compose=stack)
 
     def update_stack(*nodes):
         plan_update(gather_stack(cluster, APP, record, nodes, cluster.back_up), UpdateOptions(TIMEOUT)).run(cluster)
@@ -558,21 +558,20 @@ def test_a_repeated_restore_continues_with_its_backup_unless_the_owner_chooses_a
 def test_a_restore_keeps_the_current_placement_and_publishes_no_route_again(shared):
     label = "traefik.http.routers.shop.entryPoints"
     earlier = record_of(version_of(), permissions={"public:shop": "", "privileged": ""})
-    supervisor = earlier.compose["services"][naming.SUPERVISOR]
-    supervisor[routes.EXTENSION][0]["public"] = True
-    supervisor["deploy"]["labels"][label] = routes.PUBLIC_HTTPS
+    earlier.routes.entries[0]["public"] = True
+    earlier.routes.labels[label] = routes.PUBLIC_HTTPS
     placed = {"replicate": AUTO, "disks": {PHOTOS: "/mnt"}}
     current = record_of(version_of(NEW, **placed), node="b", permissions=dict.fromkeys(shared, ""))
 
     if "public:shop" in shared:
-        current = replace(current, compose=earlier.compose)
+        current = replace(current, routes=earlier.routes)
 
     record = admit(SimulatedCluster(), current, restored_record(earlier, current)).record
 
     assert (record.node, record.version) == ("b", version_of(**placed).rejecting(current.version.digests))
     assert "privileged" in record.permissions
     if "public:shop" in shared:
-        assert (record.compose, record.permissions) == (earlier.compose, earlier.permissions)
+        assert (record.routes, record.permissions) == (earlier.routes, earlier.permissions)
     else:
         assert "public" not in record.to_text()
 

@@ -105,10 +105,10 @@ def test_the_master_remembers_an_apps_nodes_beyond_its_removal(tmp_path, monkeyp
     secrets = str(tmp_path)
     before = time.time()
     for node in "aab":
-        record_store.save(secrets, APP, record_of(version_of(), node=node))
+        record_store.save(secrets, APP, record_of(version_of(), node=node).to_text())
     record_store.save(secrets, APP, None)
     record_store.delete_history(secrets, APP)
-    record_store.save(secrets, APP, record_of(version_of(replicate=AUTO), node="m"))
+    record_store.save(secrets, APP, record_of(version_of(replicate=AUTO), node="m").to_text())
     recorded = placement_history.read(record_store.placement_history_path(secrets, APP))
     assert [assignment.node for assignment in recorded] == ["a", "b", placement_history.MANAGERS]
     assert placement_history.node_at(recorded, before) == "a"

@@ -33,9 +33,8 @@ ADMIN_LOGIN = {
 
 def labelled(labels, **route):
     record = record_of(version_of(), permissions={f"public:{HOST}": ""})
-    supervisor = record.compose["services"][naming.SUPERVISOR]
-    supervisor["deploy"]["labels"] = {f"traefik.http.{key}": value for key, value in labels.items()}
-    supervisor["x-ingress"][0].update(route)
+    record.routes.labels.update({f"traefik.http.{key}": value for key, value in labels.items()})
+    record.routes.entries[0].update(route)
     return record
 
 

@@ -15,7 +15,7 @@ from site_problems import kinds, on_workstation
 from omega.apps.node import control, lease, replicas
 from omega.apps.node.replicas import PoolState, ReplicaState
 from omega.apps.records import record_store
-from omega.apps.records.record_store import DeploymentRecord
+from omega.apps.records.record_store import AppRecord
 from omega.apps.state import STOPPED, AppState, ServiceState
 from rpiomega.actions import replication
 from rpiomega.actions.deploy import lock
@@ -120,7 +120,7 @@ def test_two_managers_keep_a_replicated_app_but_take_no_new_one(folder):
 
 def test_the_recorded_node_does_not_get_the_version_of_a_replicated_app(folder):
     text = version(folder).to_text()
-    records = {"shop": DeploymentRecord(0, 1, False, {}, {}, [], version=version(folder), node="b").to_text()}
+    records = {"shop": AppRecord(0, 1, version=version(folder), node="b").to_text()}
     assert (record_store.apps_on(records, "b"), record_store.replicated_apps(records)) == ({}, {"shop": text})
 
 

@@ -12,7 +12,7 @@ from omega.core.dockerd import STACK_NAME
 from omega.swarm.api import SwarmError
 from omega.swarm.stack import check, run
 from omega.swarm.stack.proxy import Mutation
-from omega.swarm.stack.routing import NETWORK, SERVICE, Routing
+from omega.swarm.stack.routing import NETWORK, SERVICE, Routing, read_extensions
 
 SITE = {"nodes": {"pi1": {}}, "ingress": {"address": "192.168.1.20"}}
 SHOP = {"name": "shop", "port": 8000}
@@ -28,7 +28,7 @@ def routing(tmp_path):
     def create(site=SITE, **extensions):
         path = tmp_path / "compose.yml"
         path.write_text(yaml.safe_dump({"services": {name: {"x-ingress": item} for name, item in extensions.items()}}))
-        return Routing("shop", [str(path)], site)
+        return Routing("shop", read_extensions("shop", [str(path)]), site)
 
     return create
 

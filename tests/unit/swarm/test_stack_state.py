@@ -185,6 +185,6 @@ def test_nodes_are_surveyed_once_and_the_lock_is_taken_only_for_changes(monkeypa
     }
     for name, stub in stubs.items():
         monkeypatch.setattr(stack, name, stub)
-    stack._routing = routing.Routing("web", [], {})  # as `_spec_changes` sets it
+    stack._routing = routing.Routing("web", {}, {})  # as `_spec_changes` sets it
     assert stack.run()[0] is True
     assert events == expected

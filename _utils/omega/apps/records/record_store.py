@@ -1,8 +1,4 @@
-"""
-The record of an app or stack that `rpiomega deploy` owns: a private file on the master, which only managers receive.
-
-To a manager, an app is the stack of its supervisor.
-"""
+"""The record of an app or stack of `rpiomega deploy`: a private file on the master, which only managers receive."""
 
 from __future__ import annotations
 
@@ -11,8 +7,9 @@ import glob
 import json
 import os
 import re
+from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
-from typing import Any, Optional
+from typing import Any, Optional, Union
 
 from omega.apps.records import placement_history
 from omega.apps.version import AppVersion, WebPort
@@ -34,68 +31,103 @@ _VERSION_ID = re.compile("[0-9a-f]{1,64}")
 
 
 @dataclass(frozen=True)
-class DeploymentRecord:
+class CommonRecord:
     """
-    All that the cluster needs to run an app or a stack.
+    What the records of apps and stacks have in common.
 
     :param created: on the workstation, in seconds since 1970
     :param timeout: seconds to wait for the services
-    :param with_registry_auth: send the deploying manager's registry credentials to the nodes
-    :param compose: the Compose file for `docker stack deploy`, with every ``$`` escaped
-    :param files: {file name: content in base64} of its configs and secrets
     :param private_values: the values of variables, to redact in results
     :param source: the path of the project's first file on the workstation
     :param images: {image as the project names it: the same with its digest}, without those that were built
     :param ingress_option: the last value of `deploy --ingress`
     :param web_port: the port to which `deploy` has given a name
-    :param version: of an app; None for a stack
-    :param node: the node of an app. A replicated app may have left it: its node label counts
     :param permissions: what the owner has allowed; see rpiomega.apps.permissions
-    :param auto_update: the master updates this app by itself; see `omega.master.unattended`
-    :param update_key: the project's `x-update`. `deploy --update` holds until that changes
     """
 
     created: float
     timeout: int
-    with_registry_auth: bool
-    compose: dict[str, Any] = field(repr=False)
-    files: dict[str, str] = field(repr=False)
-    private_values: list[str] = field(repr=False)
+    private_values: list[str] = field(default_factory=list, repr=False)
     source: str = ""
     images: dict[str, str] = field(default_factory=dict)
     ingress_option: str = ""
     web_port: Optional[WebPort] = None
-    version: Optional[AppVersion] = None
-    node: str = ""
     permissions: dict[str, str] = field(default_factory=dict)
-    auto_update: bool = False
-    update_key: str = ""
-
-    @property
-    def app_version(self) -> AppVersion:
-        """The version, for callers that know that this is the record of an app."""
-        if not self.version:
-            raise ValueError("the record of a stack has no version")
-        return self.version
-
-    @property
-    def home(self) -> str:
-        """The node of an app's current `placement_history.Assignment`."""
-        return placement_history.MANAGERS if self.app_version.replicate else self.node
-
-    @property
-    def services(self) -> dict[str, dict[str, Any]]:
-        """The services of the project by name."""
-        return self.version.services if self.version else dict(self.compose.get("services", {}))
 
     def to_text(self) -> str:
         """Return the record as JSON. It travels as one string, which Salt neither merges nor converts."""
         return json.dumps(asdict(self), sort_keys=True)
 
-    @classmethod
-    def from_text(cls, text: str) -> DeploymentRecord:
-        """Return the record of `to_text`. Raise ValueError if it is damaged."""
-        return schema.decode(cls, json.loads(text), "record")
+
+@dataclass(frozen=True)
+class StackRecord(CommonRecord):
+    """
+    All that the cluster needs to run a stack.
+
+    :param compose: the Compose file for `docker stack deploy`, with every ``$`` escaped
+    :param files: {file name: content in base64} of its configs and secrets
+    :param with_registry_auth: send the deploying manager's registry credentials to the nodes
+    """
+
+    compose: dict[str, Any] = field(default_factory=dict, repr=False)
+    files: dict[str, str] = field(default_factory=dict, repr=False)
+    with_registry_auth: bool = False
+
+    @property
+    def services(self) -> dict[str, dict[str, Any]]:
+        """The services of the project by name."""
+        return dict(self.compose.get("services", {}))
+
+
+@dataclass(frozen=True)
+class AppRoutes:
+    """
+    The routes of an app. Their ports are those of its supervisor; see `AppVersion.forwards`.
+
+    :param labels: Traefik's labels of all its services
+    :param entries: the entries of `x-ingress` of all its services
+    """
+
+    labels: dict[str, str] = field(default_factory=dict, repr=False)
+    entries: list[dict[str, Any]] = field(default_factory=list)
+
+
+@dataclass(frozen=True)
+class AppRecord(CommonRecord):
+    """
+    All that the cluster needs to run an app. `omega.apps.records.supervisor_service` derives its Swarm service.
+
+    :param node: its node. A replicated app may have left it: its node label counts
+    :param auto_update: the master updates this app by itself; see `omega.master.unattended`
+    :param update_key: the project's `x-update`. `deploy --update` holds until that changes
+    """
+
+    version: AppVersion = field(default_factory=lambda: AppVersion({}))
+    node: str = ""
+    routes: AppRoutes = field(default_factory=AppRoutes)
+    auto_update: bool = False
+    update_key: str = ""
+
+    @property
+    def home(self) -> str:
+        """The node of the current `placement_history.Assignment`."""
+        return placement_history.MANAGERS if self.version.replicate else self.node
+
+    @property
+    def services(self) -> dict[str, dict[str, Any]]:
+        """The services of the project by name."""
+        return self.version.services
+
+
+DeploymentRecord = Union[AppRecord, StackRecord]
+
+
+def parse(text: str) -> DeploymentRecord:
+    """Return the record of `CommonRecord.to_text`. Raise ValueError if it is damaged."""
+    fields = json.loads(text)
+    is_app = isinstance(fields, dict) and "version" in fields
+    record: DeploymentRecord = schema.decode(AppRecord if is_app else StackRecord, fields, "record")
+    return record
 
 
 def path(secrets: str, name: str) -> str:
@@ -124,21 +156,32 @@ def parse_all(texts: dict[str, str]) -> dict[str, DeploymentRecord]:
     records = {}
     for name, text in texts.items():
         with contextlib.suppress(ValueError):
-            records[name] = DeploymentRecord.from_text(text)
+            records[name] = parse(text)
     return records
 
 
-def save(secrets: str, name: str, record: Optional[DeploymentRecord]) -> None:
+def only_apps(records: Mapping[str, DeploymentRecord]) -> dict[str, AppRecord]:
+    """Return `records` without those of stacks."""
+    return {name: record for name, record in records.items() if isinstance(record, AppRecord)}
+
+
+def read_apps(secrets: str) -> dict[str, AppRecord]:
+    """Return the records of all apps in the secrets folder, without damaged ones."""
+    return only_apps(parse_all(read_all(secrets)))
+
+
+def save(secrets: str, name: str, text: Optional[str]) -> None:
     """Replace a record, and add that of an app to its history. None deletes the record, and keeps the history."""
-    write(secrets, name, record.to_text() if record else None)
-    if record and record.version:
-        _add_to_history(secrets, name, record.version.id, record.to_text())
+    record = parse(text) if text else None
+    write(secrets, name, text)
+    if isinstance(record, AppRecord):
+        save_earlier(secrets, name, record)
         placement_history.add(placement_history_path(secrets, name), record.home, secrets)
 
 
-def save_earlier(secrets: str, name: str, record: DeploymentRecord) -> None:
+def save_earlier(secrets: str, name: str, record: AppRecord) -> None:
     """Add the record of an app to its history only."""
-    _add_to_history(secrets, name, record.app_version.id, record.to_text())
+    _add_to_history(secrets, name, record.version.id, record.to_text())
 
 
 def write(secrets: str, name: str, text: str | None) -> None:
@@ -166,11 +209,12 @@ def delete_history(secrets: str, name: str) -> None:
     files.remove(FAILURE_LOG)  # a failed version may have printed its passwords
 
 
-def read_earlier(secrets: str, name: str, version: str) -> Optional[DeploymentRecord]:
+def read_earlier(secrets: str, name: str, version: str) -> Optional[AppRecord]:
     """Return the record of an app's version with this ID, which may come from a node; None if there is none."""
     if not _VERSION_ID.fullmatch(version):
         return None
-    return parse_all({name: files.read(history_path(secrets, name, version)) or ""}).get(name)
+    text = files.read(history_path(secrets, name, version)) or ""
+    return only_apps(parse_all({name: text})).get(name)
 
 
 def create_history(secrets: str, name: str) -> None:
@@ -191,19 +235,19 @@ def _add_to_history(secrets: str, name: str, version: str, text: str) -> None:
 
 def apps_on(records: dict[str, str], node: str) -> dict[str, str]:
     """Return {app: its version as text} for the apps of a node that are not replicated. `records`: of `read_all`."""
-    versions = [record.version for record in parse_all(records).values() if record.node == node]
-    return {version.name: version.to_text() for version in versions if version and not version.replicate}
+    versions = [record.version for record in only_apps(parse_all(records)).values() if record.node == node]
+    return {version.name: version.to_text() for version in versions if not version.replicate}
 
 
 def replicated_apps(records: dict[str, str]) -> dict[str, str]:
     """Like `apps_on`, for the replicated apps. After a failover, their records name the wrong node."""
-    versions = [record.version for record in parse_all(records).values()]
-    return {version.name: version.to_text() for version in versions if version and version.replicate}
+    versions = [record.version for record in only_apps(parse_all(records)).values()]
+    return {version.name: version.to_text() for version in versions if version.replicate}
 
 
 def auto_updated(secrets: str) -> list[str]:
     """Return the apps that have unattended updates."""
-    return [name for name, record in parse_all(read_all(secrets)).items() if record.auto_update]
+    return [name for name, record in read_apps(secrets).items() if record.auto_update]
 
 
 def is_versioned(name: str, stack: str) -> bool:

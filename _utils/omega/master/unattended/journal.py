@@ -28,7 +28,7 @@ class OpenUpdate:
     changes: str
     settle_attempts: int = 0
 
-    def is_installed(self, record: record_store.DeploymentRecord) -> bool:
+    def is_installed(self, record: record_store.AppRecord) -> bool:
         """Return whether a record has the new images."""
         return set(self.new_images) <= set(record.images.values())
 
@@ -99,7 +99,7 @@ def open_problems() -> list[Notice]:
     """Return the last notice of each app that the owner has neither updated nor switched off since."""
     delays = read().delays
     problems = []
-    for app, record in record_store.parse_all(record_store.read_all(layout.SECRETS)).items():
+    for app, record in record_store.read_apps(layout.SECRETS).items():
         delay = delays.get(app)
         if delay and delay.notice and record.auto_update and record.images == delay.images:
             problems.append(delay.notice)

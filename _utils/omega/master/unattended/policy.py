@@ -20,7 +20,7 @@ class Candidate:
     """
     What the tags of an app have named at one time.
 
-    :param pins: as `DeploymentRecord.images`
+    :param pins: as `AppRecord.images`
     :param new_images: those that an update would install
     :param age: days since the cluster first saw them
     """

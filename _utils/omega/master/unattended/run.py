@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from omega.apps.node import control, inspection
 from omega.apps.node.images import images, update_check
 from omega.apps.records import history
-from omega.apps.records.record_store import DeploymentRecord
+from omega.apps.records.record_store import AppRecord
 from omega.core import events
 from omega.core.errors import Failure, Refused
 from omega.master import channel
@@ -92,7 +92,7 @@ class UnattendedRun:
     def _visit(self, app: str) -> AppOutcome:
         try:
             with self._cluster.lock(app, LOCK_TIMEOUT):
-                record = self._cluster.read_record(app)
+                record = self._cluster.read_app_records().get(app)
                 if not record or not record.auto_update:  # the owner was faster
                     return AppOutcome(True)
                 self._journal.track(app, record.images)
@@ -100,7 +100,7 @@ class UnattendedRun:
         except Failure as error:  # a node, a registry or the app is unavailable, and nothing was changed
             return self._wait(app, str(error))
 
-    def _consider(self, app: str, record: DeploymentRecord) -> AppOutcome:
+    def _consider(self, app: str, record: AppRecord) -> AppOutcome:
         options = UpdateOptions(record.timeout, origin=history.AUTOMATIC)
         # The observations need the true digests. `_candidates` leaves out those that the owner has rolled back.
         facts = find_update(self._cluster, app, record, replace(options, retry=True))
@@ -121,13 +121,13 @@ class UnattendedRun:
             self._require_offered(facts)
         return self._update(facts, options)
 
-    def _candidates(self, facts: UpdateFacts) -> list[Candidate]:
+    def _candidates(self, facts: UpdateFacts[AppRecord]) -> list[Candidate]:
         """Add the registries' answers to the observations of the app's node, and return those."""
         record = facts.record
         digests = {image: pin.partition("@")[2] for image, pin in facts.pins.items()}
         save = not self._cluster.dry_run
         candidates = []
-        for observation in self._cluster.call(record.node, update_check.observe, record.app_version, digests, save):
+        for observation in self._cluster.call(record.node, update_check.observe, record.version, digests, save):
             pins = {
                 image: f"{image}@{digest}" for image, digest in observation.digests.items() if image in record.images
             }
@@ -136,22 +136,22 @@ class UnattendedRun:
             candidates.append(Candidate(pins, _new_images(replace(facts, pins=pins)), seconds / policy.DAY))
         return candidates
 
-    def _require_offered(self, facts: UpdateFacts) -> None:
+    def _require_offered(self, facts: UpdateFacts[AppRecord]) -> None:
         """Raise Refused if a registry has deleted an image that no tag names any more. The node may have a copy."""
         node = facts.record.node
-        answers = self._cluster.query(node, images.resolve, _new_images(facts), facts.record.app_version.logins)
+        answers = self._cluster.query(node, images.resolve, _new_images(facts), facts.record.version.logins)
         for image, answer in answers.items():
             if answer.problem and not answer.digest:
                 raise answer.problem.failure(image, node)
 
-    def _require_ready(self, record: DeploymentRecord) -> None:
+    def _require_ready(self, record: AppRecord) -> None:
         """Raise Failure unless the window is open, and the cluster and the app are healthy."""
         cluster = self._cluster
         if not self._is_in_window():
             raise Refused("window", "updates.window has ended")
         if problem := self._master_problem() or policy.cluster_problem(cluster.site, cluster.placement):
             raise Refused("unhealthy", problem)
-        if problem := policy.app_problem(read_running_state(cluster, record.node, record.app_version)):
+        if problem := policy.app_problem(read_running_state(cluster, record.node, record.version)):
             raise Refused("unhealthy", problem)
         for other, state in cluster.query(record.node, inspection.states).items():
             if state.phase:  # the cause of a stuck rollback, such as a full disk, would hit this app too
@@ -160,7 +160,7 @@ class UnattendedRun:
         urls.request(cluster, record.node)
         urls.require_answers()
 
-    def _update(self, facts: UpdateFacts, options: UpdateOptions) -> AppOutcome:
+    def _update(self, facts: UpdateFacts[AppRecord], options: UpdateOptions) -> AppOutcome:
         self._require_ready(facts.record)
         try:
             facts = prepare_update(self._cluster, facts, options)
@@ -177,7 +177,7 @@ class UnattendedRun:
             self._require_ready(facts.record)  # a pull can take an hour
             return self._execute(facts, plan)
 
-    def _execute(self, facts: UpdateFacts, plan: Plan) -> AppOutcome:
+    def _execute(self, facts: UpdateFacts[AppRecord], plan: Plan) -> AppOutcome:
         update = OpenUpdate(facts.name, _new_images(facts), ", ".join(facts.changes))
         phrases = plan.phrases()
         journal.write(replace(self._journal, attempt=update))
@@ -220,13 +220,13 @@ class UnattendedRun:
             self._record_failure(update, "it was interrupted, as by a power cut, and the new version was not kept")
         self._save()
 
-    def _settled_record(self, update: OpenUpdate) -> DeploymentRecord | None:
+    def _settled_record(self, update: OpenUpdate) -> AppRecord | None:
         """Return the record of the version that the node has ended with; None if the app was removed."""
         cluster = self._cluster
         app = update.app
         with cluster.lock(app, LOCK_TIMEOUT):
-            record = cluster.read_record(app)
-            if not record or not record.version:
+            record = cluster.read_app_records().get(app)
+            if not record:
                 return None
             node = cluster.placement.app_node(app)
             state = cluster.query(node, control.read_state, app)
@@ -256,7 +256,7 @@ class UnattendedRun:
         hint = f"wait for a newer image, or try this one again: rpiomega update {app}"
         self._notify(app, f"The update of {app} failed", f"{update.changes}: {cause}", hint, "error")
 
-    def _skip(self, facts: UpdateFacts, error: Failure) -> AppOutcome:
+    def _skip(self, facts: UpdateFacts[AppRecord], error: Failure) -> AppOutcome:
         """Tell the owner once what keeps these images out. Nothing was changed, so the next run tries again."""
         app = facts.name
         delay = self._delay(app)
@@ -307,5 +307,5 @@ class UnattendedRun:
             journal.write(self._journal)
 
 
-def _new_images(facts: UpdateFacts) -> list[str]:
+def _new_images(facts: UpdateFacts[AppRecord]) -> list[str]:
     return sorted(facts.newer.values())

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 import shutil
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Any
 
 from omega.core import process
@@ -153,16 +153,21 @@ class StackCommand:
 
     def redact(self, value: Any) -> Any:
         """Return a string or decoded JSON with the potentially secret values of `env` replaced."""
-        if isinstance(value, dict):
-            return {key: self.redact(item) for key, item in value.items()}
-        if isinstance(value, list):
-            return [self.redact(item) for item in value]
-        if not isinstance(value, str):
-            return value
-        for secret in sorted(self._private_values, key=len, reverse=True):
-            if not _PLAIN.fullmatch(secret):
-                value = value.replace(secret, HIDDEN)
+        return redacted(value, self._private_values)
+
+
+def redacted(value: Any, private_values: Collection[str]) -> Any:
+    """Return a string or decoded JSON in which these values are hidden, unless they are too plain for a secret."""
+    if isinstance(value, dict):
+        return {key: redacted(item, private_values) for key, item in value.items()}
+    if isinstance(value, list):
+        return [redacted(item, private_values) for item in value]
+    if not isinstance(value, str):
         return value
+    for secret in sorted(private_values, key=len, reverse=True):
+        if not _PLAIN.fullmatch(secret):
+            value = value.replace(secret, HIDDEN)
+    return value
 
 
 def _env_value(value: object) -> str:

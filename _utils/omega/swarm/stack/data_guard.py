@@ -207,11 +207,9 @@ class AppGuard(DataGuard):
         self._has_label = False  # an app on a remote node has a constraint on the hostname instead
 
     def check(self, specs: Sequence[Spec]) -> None:
-        """Raise SwarmError ("refused") if the supervisor could start on any node."""
+        """Note whether the supervisor needs the label."""
         (supervisor,) = specs
         self._has_label = naming.label_of(self._app) in service_data.pinned_labels(supervisor)
-        if not (self._has_label or constraints.values(supervisor, "node.hostname", "==")):
-            raise SwarmError("refused", f"app {self._app}: its record has no constraint", "run `rpiomega deploy` again")
         if warning := data_rules.check_remote(supervisor, self.site):
             self.warnings.append(warning)
 

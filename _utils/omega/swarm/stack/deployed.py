@@ -1,12 +1,9 @@
 """
-The stacks of `rpiomega deploy`: deploy a new record or roll back, and keep a recorded stack running at each apply.
+The Swarm services of `rpiomega deploy`: deploy a new record or roll back, and keep a record deployed at each apply.
 
 A deployment is a transaction under the stack's lock. The manager deploys the new record and waits until it is healthy.
 Only then does it ask the workstation to save the record on the master, and seeing that record in its pillar is the
 commit. After any failure, and if the workstation disconnects, the manager deploys the master's record again.
-
-Consul has the time of each stack's last commit. An apply leaves a stack alone if its record is older: the pillar was
-rendered before a concurrent deployment, or the master was restored from a backup.
 """
 
 from __future__ import annotations
@@ -20,56 +17,52 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from omega.apps.records import record_store
-from omega.apps.records.record_store import DeploymentRecord
-from omega.core import built_images, consul_agent, job, process, routes, service_data
+from omega.apps.records.record_store import AppRecord, DeploymentRecord, StackRecord
+from omega.core import built_images, job, process, routes, service_data
 from omega.core.dockerd import STACK_NAME
 from omega.core.errors import Failure
 from omega.core.polling import until
 from omega.swarm.api import Engine, SwarmError
 from omega.swarm.data_labels import Peers
 from omega.swarm.record import SwarmStore
-from omega.swarm.stack import built
-from omega.swarm.stack.data_guard import AppGuard
+from omega.swarm.stack import built, commits
+from omega.swarm.stack.command import redacted
 from omega.swarm.stack.run import StackDeployment, StackOperation, StackRemoval
 from omega.swarm.stack.tasks import Convergence, CrashLoop, StackService
-from omega.swarm.waits import RETRY_TIMEOUT, retried
+from omega.swarm.supervisor import SupervisorDeployment
+from omega.swarm.waits import retried
 
 if TYPE_CHECKING:
     from omega.consul.lock import Lock
 
-COMMITS = consul_agent.DEPLOYMENTS
 COMMIT_TIMEOUT = 60  # seconds for the workstation to save the record
-SUPERVISOR_TIMEOUT = 300  # seconds; the timeout in an app's record is for its own services
 LOG_LINES = 20
 LOG_LINE_LENGTH = 500
 LOG_TIMEOUT = 15  # seconds; the logs of a task on a dead node never arrive
 
 
-def names(store: SwarmStore) -> list[str]:
-    """Return the stacks that have been deployed. Unlike a scheduled job's pillar, Consul is always up to date."""
-    return [entry.key[len(COMMITS) :] for entry in store.client.list(COMMITS) if entry.document().get("present")]
-
-
 def parse(name: str, text: str) -> DeploymentRecord:
-    """Return a stack's record. Raise SwarmError ("refused") if it is damaged."""
+    """Return the record of an app or stack. Raise SwarmError ("refused") if it is damaged."""
     try:
-        return DeploymentRecord.from_text(text)
+        return record_store.parse(text)
     except ValueError:
-        raise SwarmError("refused", f"stack {name}: its record is damaged", "run `rpiomega deploy` again") from None
+        raise SwarmError("refused", f"{name}: its record is damaged", "run `rpiomega deploy` again") from None
 
 
-def _is_outdated(store: SwarmStore, name: str, record: DeploymentRecord) -> bool:
-    # Consul may be electing a leader during an apply. In a tuple, because `until` takes None for "not yet".
-    (entry,) = until(lambda: (store.client.get(COMMITS + name),), RETRY_TIMEOUT, failure=lambda late: late.error)
-    return entry is not None and entry.document().get("time", 0) > record.created
+def deployment_of(
+    engine: Engine, store: SwarmStore, name: str, record: DeploymentRecord, peers: Peers, site: dict[str, Any]
+) -> RecordDeployment | SupervisorDeployment:
+    """Return the deployment of a stack's services, or of an app's supervisor."""
+    if isinstance(record, AppRecord):
+        return SupervisorDeployment(engine, store, record, peers, site)
+    return RecordDeployment(engine, store, name, record, peers, site)
 
 
 class RecordDeployment(StackDeployment):
     """
-    The deployment of one record. `run` is the state `swarm.stack`; `deploy` and `wait_healthy` serve `Transaction`.
+    The deployment of a stack's record. `run` is the state `swarm.stack`; `deploy` serves `Transaction`.
 
     :ivar modified: whether `deploy` has begun to change the swarm
-    :ivar failing: the services that did not become healthy
     """
 
     def __init__(
@@ -77,7 +70,7 @@ class RecordDeployment(StackDeployment):
         engine: Engine,
         store: SwarmStore,
         name: str,
-        record: DeploymentRecord,
+        record: StackRecord,
         peers: Peers,
         site: dict[str, Any],
     ) -> None:
@@ -90,27 +83,18 @@ class RecordDeployment(StackDeployment):
             lambda source, path: "",  # the record has all files
             peers,
             site=site,
-            timeout=SUPERVISOR_TIMEOUT if record.version else record.timeout,
+            timeout=record.timeout,
             prune=True,
-            # An app may wait for a disk or a long pull, which must not fail an apply. No registry has its supervisor.
-            wait=not record.version,
-            resolve_image="never" if record.version else "changed",
             with_registry_auth=record.with_registry_auth,
             private_values=record.private_values,
             contents={file: base64.b64decode(content) for file, content in record.files.items()},
         )
-        if record.node:  # only an app has one
-            self._guard = AppGuard(engine, store, peers, site, name, record.node)
         self.record = record
         self.modified = False
-        self.failing: list[StackService] = []
 
     def _skip_reason(self) -> str:
-        if _is_outdated(self.store, self.name, self.record):
-            return (
-                f"stack {self.name} was skipped: it was deployed or removed after this record was saved; if the master "
-                f"was restored, run `rpiomega deploy` or `rpiomega rm {self.name}` again"
-            )
+        if reason := commits.why_outdated(self.store, self.name, self.record):
+            return reason
         # Not a failure, which would stop a recovery before its remaining phases.
         if built.is_image_missing(self._content):
             return f"stack {self.name} was skipped: {built_images.MISSING}; run `rpiomega deploy` again"
@@ -130,49 +114,6 @@ class RecordDeployment(StackDeployment):
                 self._deploy(planned)
                 self._check_networks()
         self.changes.update(self._restart_stopped(test=False))
-
-    def wait_healthy(self, interruptible: bool) -> None:
-        """Wait for the services. Raise SwarmError after the timeout, for a crash loop, or if the caller has left."""
-        convergence = Convergence(self.engine, self.name, bool(self.changes), self.remote)
-        crash_loop = CrashLoop()
-
-        def unfinished() -> list[str]:
-            if interruptible and job.disconnected():
-                raise SwarmError("refused", f"stack {self.name}: the deployment was interrupted")
-            problems = convergence.unfinished()
-            if crash_loop.detect(convergence.pending):
-                raise SwarmError("refused", f"stack {self.name}: tasks keep failing: {'; '.join(problems)}")
-            return problems
-
-        try:
-            self._wait_until_clear(unfinished, "not all services run", lambda: convergence.pulling)
-        finally:
-            self.failing = convergence.pending
-        self.warnings += convergence.warnings
-
-    def logs(self) -> dict[str, list[str]]:
-        """Return {service: the last log lines of its last failed task, or else of its newest task} for `failing`."""
-        logs = {}
-        for service in self.failing:
-            tasks = [task for task in service.tasks if service.current(task) and task.get("NodeID")]
-            if not tasks:
-                continue
-            task = max(tasks, key=lambda task: (service.failed(task), task["CreatedAt"]))
-            command = ["docker", "--host", self.engine.base_url, "service", "logs", "--raw", f"--tail={LOG_LINES}"]
-            result = process.run([*command, task["ID"]], LOG_TIMEOUT)
-            lines = self._command.redact(result.stdout + result.stderr).splitlines()[-LOG_LINES:]
-            if lines and not result.returncode:
-                logs[service.name] = [line[:LOG_LINE_LENGTH] for line in lines]
-        return logs
-
-    def remove_old_versions(self) -> None:
-        """Remove the versions of configs and secrets that the record does not have. The engine keeps those in use."""
-        for kind in ("configs", "secrets"):
-            current = {entry.get("name") for entry in self.record.compose.get(kind, {}).values()}
-            for item in self.engine.listed(kind, {"label": f"{STACK_NAME}={self.name}"}):
-                if record_store.VERSIONED in item["Spec"]["Labels"] and item["Spec"]["Name"] not in current:
-                    with contextlib.suppress(SwarmError):  # the next deployment tries again
-                        self.engine.remove(kind, item["ID"])
 
 
 class Transaction(StackOperation):
@@ -194,6 +135,7 @@ class Transaction(StackOperation):
         super().__init__(engine, store, name, timeout, site)
         self._site = site
         self._read_records = read_records
+        self._failing: list[StackService] = []  # the services that did not become healthy
 
     def deploy(self, text: str, previous: str | None, peers: Peers, test: bool, wait: bool = True) -> dict[str, Any]:
         """
@@ -206,7 +148,7 @@ class Transaction(StackOperation):
         with contextlib.suppress(SwarmError):  # a damaged record must not block its own replacement
             old_values = parse(self.name, previous).private_values if previous else []
             record = replace(record, private_values=record.private_values + old_values)
-        deployment = RecordDeployment(self.engine, self.store, self.name, record, peers, self._site)
+        deployment = deployment_of(self.engine, self.store, self.name, record, peers, self._site)
         if test:
             deployment.deploy(None)
             return {"changes": deployment.changes, "warnings": deployment.warnings}
@@ -216,15 +158,15 @@ class Transaction(StackOperation):
                 deployment.deploy(lock)
                 if wait:
                     job.progress(f"waiting for the services of {self.name}")
-                    deployment.wait_healthy(interruptible=True)
+                    self._wait_healthy(deployment, interruptible=True)
                 self._commit(lock, text)
             except Failure as error:
-                failure = {"error": deployment.redact(str(error)), "logs": deployment.logs()}
+                failure = {"error": redacted(str(error), record.private_values), "logs": self._logs(record)}
                 if not deployment.modified:
                     return {**failure, "outcome": "nothing was changed"}
                 return {**failure, "outcome": self._roll_back(lock, existed, peers)}
-            self.store.client.put(COMMITS + self.name, {"time": record.created, "present": True})
-            deployment.remove_old_versions()
+            commits.write(self.store, self.name, record.created, is_present=True)
+            self._remove_old_versions(record)
         return {"changes": deployment.changes, "warnings": deployment.warnings, "services": self._endpoints()}
 
     def remove(self, recorded: bool, test: bool) -> dict[str, Any]:
@@ -238,9 +180,54 @@ class Transaction(StackOperation):
         if not test:
             with self._lock() as lock:
                 self._commit(lock, None)
-                self.store.client.put(COMMITS + self.name, {"time": time.time(), "present": False})
+                commits.write(self.store, self.name, time.time(), is_present=False)
                 removal.remove()
         return {"removed": resources, "kept": kept}
+
+    def _wait_healthy(self, deployment: StackOperation, interruptible: bool) -> None:
+        """Wait for the services. Raise SwarmError after the timeout, for a crash loop, or if the caller has left."""
+        convergence = Convergence(self.engine, self.name, bool(deployment.changes), self.remote)
+        crash_loop = CrashLoop()
+
+        def unfinished() -> list[str]:
+            if interruptible and job.disconnected():
+                raise SwarmError("refused", f"stack {self.name}: the deployment was interrupted")
+            problems = convergence.unfinished()
+            if crash_loop.detect(convergence.pending):
+                raise SwarmError("refused", f"stack {self.name}: tasks keep failing: {'; '.join(problems)}")
+            return problems
+
+        try:
+            self._wait_until_clear(unfinished, "not all services run", lambda: convergence.pulling, deployment.timeout)
+        finally:
+            self._failing = convergence.pending
+        deployment.warnings += convergence.warnings
+
+    def _logs(self, record: DeploymentRecord) -> dict[str, list[str]]:
+        """Return {failing service: the last log lines of its last failed task, or else of its newest task}."""
+        logs = {}
+        for service in self._failing:
+            tasks = [task for task in service.tasks if service.current(task) and task.get("NodeID")]
+            if not tasks:
+                continue
+            task = max(tasks, key=lambda task: (service.failed(task), task["CreatedAt"]))
+            command = ["docker", "--host", self.engine.base_url, "service", "logs", "--raw", f"--tail={LOG_LINES}"]
+            result = process.run([*command, task["ID"]], LOG_TIMEOUT)
+            lines = redacted(result.stdout + result.stderr, record.private_values).splitlines()[-LOG_LINES:]
+            if lines and not result.returncode:
+                logs[service.name] = [line[:LOG_LINE_LENGTH] for line in lines]
+        return logs
+
+    def _remove_old_versions(self, record: DeploymentRecord) -> None:
+        """Remove the versions of a stack's configs and secrets that a record lacks. The engine keeps those in use."""
+        if isinstance(record, AppRecord):
+            return
+        for kind in ("configs", "secrets"):
+            current = {entry.get("name") for entry in record.compose.get(kind, {}).values()}
+            for item in self.engine.listed(kind, {"label": f"{STACK_NAME}={self.name}"}):
+                if record_store.VERSIONED in item["Spec"]["Labels"] and item["Spec"]["Name"] not in current:
+                    with contextlib.suppress(SwarmError):  # the next deployment tries again
+                        self.engine.remove(kind, item["ID"])
 
     def _commit(self, lock: Lock, text: str | None) -> None:
         """Have the workstation save the record (None: delete it), and wait until the master serves the result."""
@@ -259,12 +246,12 @@ class Transaction(StackOperation):
                 StackRemoval(self.engine, self.store, self.name, self.timeout, self._site).remove()
                 return "the stack was removed again; its volumes and bind mounts are kept"
             record = parse(self.name, text) if text else None
-            if record is None or _is_outdated(self.store, self.name, record):
+            if record is None or commits.why_outdated(self.store, self.name, record):
                 return "not rolled back: the master has no record of the previous version"
-            deployment = RecordDeployment(self.engine, self.store, self.name, record, peers, self._site)
+            deployment = deployment_of(self.engine, self.store, self.name, record, peers, self._site)
             deployment.deploy(lock)
-            deployment.wait_healthy(interruptible=False)
-            deployment.remove_old_versions()
+            self._wait_healthy(deployment, interruptible=False)
+            self._remove_old_versions(record)
         except Failure as error:
             return f"the rollback failed too: {error}"
         return "rolled back: the previous version is running"

@@ -11,7 +11,7 @@ Labels: https://doc.traefik.io/traefik/reference/routing-configuration/other-pro
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 import yaml
@@ -41,19 +41,19 @@ class Routing:
     The routes of one stack.
 
     :param stack: the stack's name
-    :param paths: its compose files, later files overriding earlier ones
+    :param extensions: {service: its `x-ingress`}
     :param site: the pillar's `rpiomega`
     :raises SwarmError: "refused" for an invalid `x-ingress`
     """
 
-    def __init__(self, stack: str, paths: Iterable[str], site: dict[str, Any]) -> None:
+    def __init__(self, stack: str, extensions: Mapping[str, Any], site: dict[str, Any]) -> None:
         settings = site.get("ingress") or {}
         self.stack = stack
         self.enabled = bool(settings.get("address"))
         self.network = routes.STACK_NETWORK_PREFIX + stack
         self._remote = site_nodes.remote(site)
         self._suffixes = [".local", f".{settings['domain']}"] if settings.get("domain") else [".local"]
-        self._extensions = {f"{stack}_{name}": routes.entries(value) for name, value in self._read(paths).items()}
+        self._extensions = {f"{stack}_{name}": routes.entries(value) for name, value in extensions.items()}
         owners = {name: f"node {name}" for name in site.get("nodes") or {}}
         owners[site.get("cluster", "")] = "the cluster's dashboard"
         for service, extension in [(name, entry) for name, entries in self._extensions.items() for entry in entries]:
@@ -130,23 +130,25 @@ class Routing:
         """Return whether the ingress routes to a service; `spec` is a result of `routed`."""
         return self.enabled and _has_route(spec.get("Labels") or {})
 
-    def _read(self, paths: Iterable[str]) -> dict[str, Any]:
-        """Return {service: its extension}. The Docker CLI drops extensions, so they are read from the files."""
-        extensions = {}
-        for path in paths:
-            with open(path, "rb") as file:
-                content = file.read()
-            if EXTENSION.encode() not in content:
-                continue
-            try:
-                services = yaml.safe_load(content).get("services") or {}
-            except yaml.YAMLError:  # the message may quote a secret
-                raise self._refused(f"cannot read {EXTENSION}", "check the compose files with `yamllint`") from None
-            extensions.update({name: item[EXTENSION] for name, item in services.items() if EXTENSION in (item or {})})
-        return extensions
-
     def _refused(self, cause: str, hint: str) -> SwarmError:
         return SwarmError("refused", f"stack {self.stack}: {cause}", hint)
+
+
+def read_extensions(stack: str, paths: Iterable[str]) -> dict[str, Any]:
+    """Return {service: its `x-ingress`} of Compose files, because the Docker CLI drops it. Later files override."""
+    extensions = {}
+    for path in paths:
+        with open(path, "rb") as file:
+            content = file.read()
+        if EXTENSION.encode() not in content:
+            continue
+        try:
+            services = yaml.safe_load(content).get("services") or {}
+        except yaml.YAMLError:  # the message may quote a secret
+            cause = f"stack {stack}: cannot read {EXTENSION}"
+            raise SwarmError("refused", cause, "check the compose files with `yamllint`") from None
+        extensions.update({name: item[EXTENSION] for name, item in services.items() if EXTENSION in (item or {})})
+    return extensions
 
 
 def _has_route(labels: dict[str, str]) -> bool:

@@ -145,6 +145,41 @@ class StackOperation:
 
         until(reconnecting(cleared, self.engine), timeout or self.timeout, f"stack {self.name}", failure=refused)
 
+    def _check_maintenance(self) -> None:
+        """Raise SwarmError ("refused") if a service waits for a node in maintenance, which may take days."""
+        nodes = {node.id: node for node in self.engine.nodes()}
+        in_maintenance = maintenance.node_ids(nodes.values())
+        for service in self.engine.listed("services", {"label": f"{STACK_NAME}={self.name}"}):
+            name = service["Spec"]["Name"]
+            node_id = maintenance.awaited_node(constraints_of(service["Spec"]), in_maintenance)
+            if node_id:
+                node = nodes[node_id].hostname or node_id
+                raise SwarmError(
+                    "refused",
+                    f"stack {self.name} is not deployed: service {name} waits for {node}, which is in maintenance",
+                    f"run `rpiomega maintenance {node} --end`, then apply again",
+                )
+
+    def _require_ingress(self, own_routes: routing.Routing, specs: list[dict[str, Any]]) -> None:
+        if any(map(own_routes.is_routed, specs)) and not self.engine.network_id(routes.APPS_NETWORK):
+            raise SwarmError("refused", f"stack {self.name}: the ingress is not deployed", "run `rpiomega apply`")
+
+    @contextlib.contextmanager
+    def _attached(self, own_routes: routing.Routing, specs: list[dict[str, Any]]) -> Iterator[None]:
+        """Attach Traefik to the stack's network if `specs` need it; after the block, wait until it has restarted."""
+        if not own_routes.needs_network(specs):
+            yield
+            return
+        with self._lock(routes.INGRESS_STACK):
+            if is_new := not route_networks.is_attached(self.engine, own_routes.network):
+                route_networks.attach(self.engine, own_routes.network, self.tunnel_mtu)
+            yield
+        if is_new:
+            job.progress(f"waiting for the ingress to join the network of {self.name}")
+            convergence = Convergence(self.engine, routes.INGRESS_STACK, True)
+            failure = "the ingress has not restarted"
+            self._wait_until_clear(convergence.unfinished, failure, timeout=max(self.timeout, INGRESS_TIMEOUT))
+
 
 class StackDeployment(StackOperation):
     """One run of `swarm.stack`."""
@@ -221,10 +256,6 @@ class StackDeployment(StackOperation):
         self.warnings.append(reason)
         return True, f"stack {self.name} was skipped"
 
-    def redact(self, text: str) -> str:
-        """Return a text without the values of the stack's variables."""
-        return self._command.redact(text)
-
     def _restart_stopped(self, test: bool) -> dict[str, dict[str, Any]]:
         """Restart stopped services that Swarm considers complete, and return the changes."""
         names = retried(
@@ -237,55 +268,26 @@ class StackDeployment(StackOperation):
         ]
         return {f"task of {name}": {"old": "ended", "new": "started"} for name in names}
 
-    def _check_maintenance(self) -> None:
-        """Raise SwarmError ("refused") if a service waits for a node in maintenance, which may take days."""
-        nodes = {node.id: node for node in self.engine.nodes()}
-        in_maintenance = maintenance.node_ids(nodes.values())
-        for service in self.engine.listed("services", {"label": f"{STACK_NAME}={self.name}"}):
-            name = service["Spec"]["Name"]
-            node_id = maintenance.awaited_node(constraints_of(service["Spec"]), in_maintenance)
-            if node_id:
-                node = nodes[node_id].hostname or node_id
-                raise SwarmError(
-                    "refused",
-                    f"stack {self.name} is not deployed: service {name} waits for {node}, which is in maintenance",
-                    f"run `rpiomega maintenance {node} --end`, then apply again",
-                )
-
     def _specs(self) -> list[dict[str, Any]]:
         """Return the services of the last dry run."""
         return [item.body for item in self._mutations if item.kind == "services" and item.verb != "remove"]
 
     def _deploy(self, planned: dict[str, dict[str, Any]]) -> None:
         specs = self._specs()
-        if any(map(self._routing.is_routed, specs)) and not self.engine.network_id(routes.APPS_NETWORK):
-            raise SwarmError("refused", f"stack {self.name}: the ingress is not deployed", "run `rpiomega apply`")
+        self._require_ingress(self._routing, specs)
         try:
             services = self.engine.services()
             self._deployed_specs = {service["Spec"]["Name"]: service["Spec"] for service in services}
             for identity, ports in check.moved_ports(self._mutations, services).items():
                 self.engine.update_service(identity, without_ports(ports))
             self._guard.set_labels()
-            with self._attached() if self._routing.needs_network(specs) else contextlib.nullcontext():
+            with self._attached(self._routing, specs):
                 swarm_conflicts.retry(lambda: self._command.deploy(self.engine.base_url, self._rewrite))
         except SwarmError as error:
             self.changes = self._partial_changes(planned)
             partial = f" (already applied and kept: {', '.join(sorted(self.changes))})" if self.changes else ""
             raise SwarmError(error.kind, f"{error}{partial}") from None
         self.changes = planned
-
-    @contextlib.contextmanager
-    def _attached(self) -> Iterator[None]:
-        """Attach Traefik to the stack's network; after the block, wait until it has restarted on all managers."""
-        with self._lock(routes.INGRESS_STACK):
-            if is_new := not route_networks.is_attached(self.engine, self._routing.network):
-                route_networks.attach(self.engine, self._routing.network, self.tunnel_mtu)
-            yield
-        if is_new:
-            job.progress(f"waiting for the ingress to join the network of {self.name}")
-            convergence = Convergence(self.engine, routes.INGRESS_STACK, True)
-            failure = "the ingress has not restarted"
-            self._wait_until_clear(convergence.unfinished, failure, timeout=max(self.timeout, INGRESS_TIMEOUT))
 
     def _adapted(self, spec: dict[str, Any]) -> dict[str, Any]:
         if spec["Name"] == routing.SERVICE:
@@ -347,7 +349,8 @@ class StackDeployment(StackOperation):
         self._mutations, warnings = self._command.dry_run(self.engine)
         services = [item for item in self._mutations if item.kind == "services" and item.verb != "remove"]
         # After the dry run, in which the Docker CLI has validated the files' structure.
-        self._routing = routing.Routing(self.name, self._command.files.paths, self._site)
+        extensions = routing.read_extensions(self.name, self._command.files.paths)
+        self._routing = routing.Routing(self.name, extensions, self._site)
         for item in services:
             item.body = self._adapted(item.body)
         if self._routing.enabled:

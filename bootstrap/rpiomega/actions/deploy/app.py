@@ -15,7 +15,7 @@ from omega.apps.node.address import claims
 from omega.apps.node.images.images import ImageFacts
 from omega.apps.node.preflight import NodeReport
 from omega.apps.records.in_progress import DeploymentProgress
-from omega.apps.records.record_store import DeploymentRecord
+from omega.apps.records.record_store import AppRecord, AppRoutes
 from omega.apps.version import ONCE
 from omega.core import image_names, units
 from omega.plans.deploy import (
@@ -81,7 +81,7 @@ class AppDeployment:
         project: Project,
         converted: apps.Conversion,
         builds: Builds,
-        previous: DeploymentRecord | None,
+        previous: AppRecord | None,
         lock: DeploymentLock,
     ) -> None:
         self.cluster = cluster
@@ -99,7 +99,7 @@ class AppDeployment:
 
     def deploy(
         self,
-        record: DeploymentRecord,
+        record: AppRecord,
         request: DeployRequest,
         problems: list[str],
         consent: PermissionRequest,
@@ -140,7 +140,7 @@ class AppDeployment:
         phase = "building its images" if self.builds.users else "pulling its images"
         progress = DeploymentProgress(node, list(self.version.services), phase, record.created)
         self.lock.publish(progress)
-        admitted = consent.admit(self._complete(replace(record, node=node), report, request.retry))
+        admitted = consent.admit(self._complete(replace(record, node=node), report, request))
         if not admitted:
             return
         record = admitted
@@ -168,7 +168,7 @@ class AppDeployment:
         elif cause := self.cluster.query(node, claims.probe, self.project.name, wanted, site.addresses[node]):
             yield f"{node} cannot take the address {wanted}: {cause}; {address.HINT}"
 
-    def _describe_updates(self, record: DeploymentRecord) -> Iterator[str]:
+    def _describe_updates(self, record: AppRecord) -> Iterator[str]:
         if not record.auto_update:
             if self.previous and self.previous.auto_update:
                 yield "unattended updates: off"
@@ -183,7 +183,7 @@ class AppDeployment:
         cluster = self.cluster
         has_grown = not self.old or memory.needed_by(self.version) > memory.needed_by(self.old)
         has_node = bool(cluster.placement.holder(self.project.name))
-        others = cluster.read_records() if has_grown or not has_node else {}
+        others = cluster.read_app_records() if has_grown or not has_node else {}
         candidates = candidate_nodes(cluster.site, cluster.placement, self.version, requested, others)
         reports = cluster.query_all(candidates, preflight.inspect, self.version.without_settings())
         for report in reports.values():
@@ -197,15 +197,15 @@ class AppDeployment:
             cluster.warn(*demand.warnings(node, reports[node].memory))
         return node, reports[node]
 
-    def _complete(self, record: DeploymentRecord, report: NodeReport, retry: bool) -> DeploymentRecord:
-        """Return the record with its version and its supervisor. They depend on the images, so build and pull those."""
+    def _complete(self, record: AppRecord, report: NodeReport, request: DeployRequest) -> AppRecord:
+        """Return the record with its version and its routes. They depend on the images, so build and pull those."""
         node = record.node
-        logins = self._logins(record)
+        logins = self._logins(request.with_registry_auth)
         resolved = pins.choose(
             self.cluster, node, self.builds, record.images, logins, self.version.images_with_platform
         )
         self._refuse(node, report, resolved)
-        if self.previous and not retry:
+        if self.previous and not request.retry:
             resolved = without_rejected(self.cluster, resolved, self.previous)
 
         built = self._build(node)
@@ -215,14 +215,13 @@ class AppDeployment:
         self._image_facts = read_images(self.cluster, node, version, self.old)
         version = with_declared_volumes(version, self._image_facts, self.old)
         version = version.rejecting(self.old.rejected if self.old else ())
-        # The version has the logins, and the supervisor's image needs none.
-        record = replace(record, version=version, images=resolved.pins, with_registry_auth=False)
+        record = replace(record, version=version, images=resolved.pins)
         return self._with_routes(record, self.project)
 
-    def _logins(self, record: DeploymentRecord) -> dict[str, Any]:
+    def _logins(self, with_registry_auth: bool) -> dict[str, Any]:
         """Return the manager's logins for the images; without --with-registry-auth, only those that the app has had."""
         keys = {image_names.login_key(image) for image in self.builds.unbuilt_images.values()}
-        if not record.with_registry_auth:
+        if not with_registry_auth:
             keys.intersection_update(self.old.logins if self.old else ())
         return manager_logins(self.cluster, keys)
 
@@ -248,9 +247,9 @@ class AppDeployment:
                 built[name] = self.old.services[name]["image"]
         return built
 
-    def _with_routes(self, record: DeploymentRecord, project: Project) -> DeploymentRecord:
-        """Return a record whose version and supervisor have the routes of a project."""
-        version = record.app_version
+    def _with_routes(self, record: AppRecord, project: Project) -> AppRecord:
+        """Return a record with the routes of a project."""
+        version = record.version
         exposed = {}
         for name, service in version.services.items():
             if service["image"] in self._image_facts:
@@ -260,8 +259,7 @@ class AppDeployment:
             compose.refuse(project, routes.problems)
 
         version = replace(version, forwards=routes.forwards)
-        remote_node = record.node if record.node in self.cluster.site.remote else ""
-        return replace(record, version=version, compose=ingress.supervisor_stack(version, routes, remote_node))
+        return replace(record, version=version, routes=AppRoutes(routes.labels, routes.extension))
 
     def _notes(self, node: str, report: NodeReport) -> Iterator[str]:
         sources = self.converted.sources

@@ -4,15 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from dataclasses import dataclass, field, replace
+from typing import TypeVar
 
 from omega.apps.permissions import Comparison, Footprint, allow_options, compare, describe_missing, is_root
-from omega.apps.records.record_store import DeploymentRecord
+from omega.apps.records.record_store import AppRecord, DeploymentRecord, StackRecord
 from omega.plans import permission_summary
 from omega.plans.cluster import Cluster
 from omega.plans.facts import read_neighbours
 from rpiomega.apps import permissions
 from rpiomega.errors import BadInput
 from rpiomega.remote.session import Session
+
+Record = TypeVar("Record", AppRecord, StackRecord)
 
 
 @dataclass
@@ -44,20 +47,24 @@ class PermissionRequest:
         listed = {key: effect for key, effect in listed.items() if is_root(effect) or key not in harmless}
         if listed:
             self.session.say(f"{self.name} wants more than its own folder and containers:")
-            self.session.say(*permission_summary.lines(listed, self.cluster.site, draft.node))
+            self.session.say(*self._describe(listed, draft))
         if not self._allows({key: effect for key, effect in listed.items() if key in comparison.missing}):
             return False
         self.allowed.update(comparison.missing)
         return True
 
-    def admit(self, record: DeploymentRecord) -> DeploymentRecord | None:
+    def admit(self, record: Record) -> Record | None:
         """After `ask`: return the complete record with its permissions; None if the owner refuses one.
 
         Only now are an app's routes known, because its images may choose their ports.
         """
         comparison = self._compare(record)
-        self.session.say(*permission_summary.lines(comparison.missing, self.cluster.site, record.node))
+        self.session.say(*self._describe(comparison.missing, record))
         return replace(record, permissions=comparison.wanted) if self._allows(comparison.missing) else None
+
+    def _describe(self, effects: dict[str, str], record: DeploymentRecord) -> list[str]:
+        node = record.node if isinstance(record, AppRecord) else ""
+        return permission_summary.lines(effects, self.cluster.site, node)
 
     def _compare(self, record: DeploymentRecord) -> Comparison:
         is_same_project = self.previous is not None and self.previous.source == record.source

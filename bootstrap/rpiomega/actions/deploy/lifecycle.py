@@ -8,6 +8,7 @@ from dataclasses import replace
 
 from omega.apps import naming
 from omega.apps.node import storage
+from omega.apps.records.record_store import AppRecord, DeploymentRecord
 from omega.apps.version import AppVersion
 from omega.core.errors import Failure
 from omega.plans import move as move_plan
@@ -49,11 +50,11 @@ def update(session: Session, names: Sequence[str], options: UpdateOptions) -> No
         raise ChecksFailed
 
 
-def _update_facts(cluster: SshCluster, name: str, options: UpdateOptions) -> UpdateFacts:
+def _update_facts(cluster: SshCluster, name: str, options: UpdateOptions) -> UpdateFacts[DeploymentRecord]:
     record = cluster.read_record(name)
     if not record:
         raise BadInput("another command has removed it")
-    if record.version:
+    if isinstance(record, AppRecord):
         return gather_app(cluster, name, record, options)
     node_ids = []
     for service in cluster.swarm.services.values():
@@ -143,7 +144,7 @@ def _removal_facts(cluster: SshCluster, name: str, with_data: bool) -> RemovalFa
         if error.kind == "not_found" and with_data and has_leftovers:
             return facts
         raise
-    if not record or not record.version:
+    if not isinstance(record, AppRecord):
         return replace(facts, is_deployed=True, resources=preview["removed"], mounts=preview["kept"])
     mounts = {f"folder {naming.folder_of(name)}": [holder or record.node]}
     for path in record.version.host_data():
@@ -153,8 +154,9 @@ def _removal_facts(cluster: SshCluster, name: str, with_data: bool) -> RemovalFa
 
 
 def _other_apps(cluster: SshCluster, app: str, node: str) -> list[AppVersion]:
-    others = [record for name, record in cluster.read_records().items() if name != app and record.node == node]
-    return [record.version for record in others if record.version]
+    return [
+        record.version for name, record in cluster.read_app_records().items() if name != app and record.node == node
+    ]
 
 
 def start_without_quorum(session: Session, app: str, timeout: int) -> None:

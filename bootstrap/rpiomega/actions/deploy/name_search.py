@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 import click
 
 from omega.apps.node import web_ports
-from omega.apps.records.record_store import DeploymentRecord
+from omega.apps.records.record_store import AppRecord
 from omega.apps.version import Forward, WebPort
 from omega.plans.cluster import Cluster
 from rpiomega.apps import names
@@ -44,7 +44,7 @@ class PortSearch:
     """
 
     plan: NamePlan
-    with_routes: Callable[[DeploymentRecord, Project], DeploymentRecord]
+    with_routes: Callable[[AppRecord, Project], AppRecord]
     yes: bool = False
 
     @property
@@ -62,7 +62,7 @@ class PortSearch:
         verb = "ask whether to serve" if needs_consent else "serve"
         return f"{verb} {self.url} from the port that speaks HTTP ({self._ports})"
 
-    def run(self, cluster: Cluster, record: DeploymentRecord, wait: bool) -> DeploymentRecord:
+    def run(self, cluster: Cluster, record: AppRecord, wait: bool) -> AppRecord:
         """Return the record with the name, if a port gets it. Raise Refused (``no_answer``) if one has to."""
         plan = self.plan
         is_expected = plan.is_required or any(item.port or not item.is_private for item in plan.candidates)
@@ -80,7 +80,7 @@ class PortSearch:
 
         return self._choose(cluster, record, choices)
 
-    def run_at_once(self, cluster: Cluster, record: DeploymentRecord) -> DeploymentRecord | None:
+    def run_at_once(self, cluster: Cluster, record: AppRecord) -> AppRecord | None:
         """Return the record with the name if the file publishes just one candidate, which already speaks HTTP."""
         candidate, *others = self.plan.candidates
         if others or candidate.is_private or candidate.port == web_ports.ANY_PORT:
@@ -88,7 +88,7 @@ class PortSearch:
         choices = self._probe(cluster, record, timeout=0)
         return self._choose(cluster, record, choices) if choices else None
 
-    def _choose(self, cluster: Cluster, record: DeploymentRecord, choices: list[_Choice]) -> DeploymentRecord:
+    def _choose(self, cluster: Cluster, record: AppRecord, choices: list[_Choice]) -> AppRecord:
         plan = self.plan
         chosen = next((choice for choice in choices if not choice.candidate.is_private), None)
         if plan.option.name:  # asking for a name is the consent, if no other port can have it
@@ -104,10 +104,10 @@ class PortSearch:
         record = replace(record, ingress_option=str(plan.option), web_port=chosen.found)
         return self.with_routes(record, names.with_route(plan.project, plan.name, chosen.found))
 
-    def _probe(self, cluster: Cluster, record: DeploymentRecord, timeout: float) -> list[_Choice]:
+    def _probe(self, cluster: Cluster, record: AppRecord, timeout: float) -> list[_Choice]:
         """Return the candidates that speak HTTP: pages first, and then in their order."""
         targets = [Forward(item.service, item.port) for item in self.plan.candidates]
-        answer = cluster.call(record.node, web_ports.find, record.app_version, targets, timeout)
+        answer = cluster.call(record.node, web_ports.find, record.version, targets, timeout)
         choices = []
         for candidate in self.plan.candidates:
             for found in sorted(answer, key=lambda item: item.port):

@@ -20,7 +20,7 @@ def choose(
 ) -> ResolvedImages:
     """Return the digests of the images to pull. Add to `builds` the services whose image is unavailable.
 
-    :param deployed: `DeploymentRecord.images`; these digests are kept, unless a `pull_policy` says otherwise
+    :param deployed: `CommonRecord.images`; these digests are kept, unless a `pull_policy` says otherwise
     :param node: like `logins` and `any_platform`, as for `resolve_images`
     """
     services = [builds.project.services[name] for name in builds.unbuilt_images]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from omega.apps import naming
 from omega.apps.records import record_store
-from omega.apps.records.record_store import DeploymentRecord
+from omega.apps.records.record_store import AppRecord, DeploymentRecord
 from omega.core import layout, routes
 from rpiomega.actions.managers import connect_master
 from rpiomega.errors import BadInput, NodeError, Refused
@@ -30,6 +30,11 @@ def read(session: Session, name: str = "*") -> dict[str, DeploymentRecord]:
     script = f'for file in {pattern}; do [ ! -e "$file" ] || {{ basename "$file" .json && cat "$file" && echo; }}; done'
     lines = _output(connect_master(session).remote, script).splitlines()
     return record_store.parse_all(dict(zip(lines[::2], lines[1::2])))
+
+
+def read_apps(session: Session) -> dict[str, AppRecord]:
+    """Return the result of `read` without the records of stacks."""
+    return record_store.only_apps(read(session))
 
 
 def _output(remote: Remote, script: str) -> str:

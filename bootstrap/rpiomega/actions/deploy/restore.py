@@ -9,7 +9,7 @@ from dataclasses import replace
 from omega.apps import naming
 from omega.apps.records import placement_history, record_store
 from omega.apps.records.placement_history import AppBackup
-from omega.apps.records.record_store import DeploymentRecord
+from omega.apps.records.record_store import AppRecord
 from omega.core import layout, rfc3339
 from omega.core.errors import Failure
 from omega.core.service_data import bound_folder, within
@@ -38,7 +38,7 @@ def select_file_backup(app: DeployedApp, request: RestoreRequest) -> RestoreRequ
     :raises Refused: ``no_backup``
     """
     session = app.cluster.session
-    version = app.record.app_version
+    version = app.record.version
     folders = {item["name"]: bound_folder(item.get("driver_opts", {})) for item in version.compose["volumes"].values()}
     path = posixpath.normpath(posixpath.join(folders.get(request.name, request.name), request.path))
     if not any(within(path, root) for root in version.data_roots()):
@@ -68,12 +68,12 @@ def data_of_other_nodes(session: Session, node: str) -> list[str]:
     """
     try:
         placement = SshCluster(session).placement
-        deployed = records.read(session)
+        deployed = records.read_apps(session)
     except Failure:
         return []
     data = []
     for app, record in deployed.items():
-        if record.version and placement.holder(app) != node and not placement.is_lost(app):
+        if placement.holder(app) != node and not placement.is_lost(app):
             data.append(naming.folder_of(app))
             # A volume with a name of the owner's choice may also exist on `node`, for another app.
             volumes = [volume["name"] for volume in record.version.own_volumes()]
@@ -87,7 +87,7 @@ def restore_moved_apps(session: Session, nodes: Collection[str], at: float) -> l
     :param at: the Unix time up to which the nodes were restored
     :return: a line with the next step for each app that does not have its newest backup afterwards
     """
-    apps = {name: record for name, record in records.read(session).items() if record.version}
+    apps = records.read_apps(session)
     cluster = SshCluster(session)
     apps = {name: replace(record, node=cluster.placement.holder(name) or record.node) for name, record in apps.items()}
     apps = {name: record for name, record in apps.items() if record.node in nodes}
@@ -103,9 +103,9 @@ def restore_moved_apps(session: Session, nodes: Collection[str], at: float) -> l
     return problems
 
 
-def _restore_if_missing(cluster: SshCluster, record: DeploymentRecord, backup: AppBackup) -> str:
+def _restore_if_missing(cluster: SshCluster, record: AppRecord, backup: AppBackup) -> str:
     """Return why the app was not restored, or "". Older data may have been in use since, so the owner decides."""
-    name = record.app_version.name
+    name = record.version.name
     if cluster.placement.holder(name) and not cluster.placement.is_data_missing(name):
         return f"the restore of {record.node} has brought older data"
     if backup.missing:

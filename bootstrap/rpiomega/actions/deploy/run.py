@@ -7,7 +7,15 @@ import time
 from dataclasses import replace
 
 from omega.apps.node.images.images import successors
-from omega.apps.records.record_store import ADDRESS_PERMISSION, PUBLIC_PERMISSION, DeploymentRecord
+from omega.apps.records import record_store
+from omega.apps.records.record_store import (
+    ADDRESS_PERMISSION,
+    PUBLIC_PERMISSION,
+    AppRecord,
+    CommonRecord,
+    DeploymentRecord,
+    StackRecord,
+)
 from omega.core import image_names, routes
 from omega.plans.attempt import data_path_questions
 from omega.plans.base import Plan
@@ -46,6 +54,8 @@ def _deploy(session: Session, project: Project, request: DeployRequest, deployme
     name = project.name
     recorded = records.read(session)
     previous = recorded.get(name)
+    recorded_apps = record_store.only_apps(recorded)
+    previous_app = recorded_apps.get(name)
     cluster = SshCluster(session)
     swarm = cluster.swarm
     kind = _choose_kind(session, project, swarm, previous, request.kind)
@@ -54,7 +64,7 @@ def _deploy(session: Session, project: Project, request: DeployRequest, deployme
         return
 
     project = replace(project, replicate=request.replicate or project.replicate)
-    project = replace(project, address=address.choose(request.address, project.address, previous))
+    project = replace(project, address=address.choose(request.address, project.address, previous_app))
     name_plan = _plan_name(swarm, project, kind, request, previous)
     project = name_plan.project
 
@@ -63,7 +73,7 @@ def _deploy(session: Session, project: Project, request: DeployRequest, deployme
     converted = stack.convert(project) if kind == STACK else convert_app(project)
     problems = [*ingress.problems(project, _taken_names(swarm, name)), *builds.problems, *converted.problems]
     if project.address:
-        problems += address.problems(session.site, name, project.address, recorded)
+        problems += address.problems(session.site, name, project.address, recorded_apps)
     if project.address in session.site.network.dns:
         session.warn(f"warning: {project.address} is in network.dns, so the nodes cannot pull images without {name}")
 
@@ -79,13 +89,17 @@ def _deploy(session: Session, project: Project, request: DeployRequest, deployme
     record = replace(record, web_port=name_plan.port, permissions=wanted)
     if not name_plan.candidates:  # otherwise the option may still turn out to be wrong
         record = replace(record, ingress_option=_ingress_option(request, previous))
+    auto_update = wants_auto_update(request.update, project.update, previous_app)
     try:
         if isinstance(converted, Conversion):
-            deployment = app.AppDeployment(cluster, project, converted, builds, previous, deployment_lock)
-            deployment.deploy(record, request, problems, consent, name_plan)
+            app_record = AppRecord(**vars(record), auto_update=auto_update, update_key=project.update)
+            deployment = app.AppDeployment(cluster, project, converted, builds, previous_app, deployment_lock)
+            deployment.deploy(app_record, request, problems, consent, name_plan)
         else:
-            _check_stack(project, request, record, problems)
-            draft = replace(record, compose=converted.compose)
+            _check_stack(project, request, auto_update, problems)
+            draft = StackRecord(
+                **vars(record), compose=converted.compose, with_registry_auth=request.with_registry_auth
+            )
             if consent.ask(draft) and (admitted := consent.admit(draft)):
                 _deploy_stack(
                     cluster, project, converted, builds, admitted, None if request.new_data_path else previous
@@ -95,24 +109,19 @@ def _deploy(session: Session, project: Project, request: DeployRequest, deployme
         raise
 
 
-def _new_record(project: Project, request: DeployRequest, previous: DeploymentRecord | None) -> DeploymentRecord:
+def _new_record(project: Project, request: DeployRequest, previous: DeploymentRecord | None) -> CommonRecord:
     """Return a record with the options of a deployment, and the images to keep."""
-    return DeploymentRecord(
+    return CommonRecord(
         created=time.time(),
         timeout=request.timeout,
-        with_registry_auth=request.with_registry_auth,
-        compose={},
-        files={},
         private_values=private_values(project),
         ingress_option=previous.ingress_option if previous else "",
         source=os.path.abspath(project.files[0]),
         images=previous.images if previous and not request.pull else {},
-        auto_update=wants_auto_update(request.update, project.update, previous),
-        update_key=project.update,
     )
 
 
-def wants_auto_update(option: str, key: str, previous: DeploymentRecord | None) -> bool:
+def wants_auto_update(option: str, key: str, previous: AppRecord | None) -> bool:
     """Return the owner's latest choice: the `option` --update, or else an edit of the `key` x-update."""
     if option:
         return option == compose.AUTO
@@ -187,7 +196,7 @@ def _choose_kind(
 
 
 def _current_kind(name: str, swarm: SwarmOverview, previous: DeploymentRecord | None) -> str:
-    if swarm.placement.holder(name) or (previous and previous.version):
+    if swarm.placement.holder(name) or isinstance(previous, AppRecord):
         return APP
     if previous or name in swarm.stacks:
         return STACK
@@ -205,7 +214,7 @@ def _plan_name(
         return names.NamePlan(project)
 
     node = request.node
-    if previous and previous.version and any(map(names.ingress_ports, previous.version.services.values())):
+    if isinstance(previous, AppRecord) and any(map(names.ingress_ports, previous.version.services.values())):
         node = node or previous.node
     if kind == STACK:
         avoids_managers = "node.role" in project.text
@@ -227,14 +236,14 @@ def _ingress_option(request: DeployRequest, previous: DeploymentRecord | None) -
     return request.ingress or (previous.ingress_option if previous else "")
 
 
-def _check_stack(project: Project, request: DeployRequest, record: DeploymentRecord, problems: list[str]) -> None:
+def _check_stack(project: Project, request: DeployRequest, auto_update: bool, problems: list[str]) -> None:
     if request.node:
         raise BadInput("--node is for apps", "give the stack's services a placement constraint")
     if project.replicate not in ("", compose.OFF):
         raise BadInput("only an app can be replicated, not a stack", "see `rpiomega help replication`")
     if project.address:
         raise BadInput("only an app can have an address, not a stack", "see `rpiomega help address`")
-    if record.auto_update:
+    if auto_update:
         cause = "only an app can be updated unattended: a failed update of a stack would not get its data back"
         raise BadInput(cause, "add --update off, and use `rpiomega update`")
     compose.refuse(project, problems)
@@ -245,7 +254,7 @@ def _deploy_stack(
     project: Project,
     converted: stack.Stack,
     builds: Builds,
-    record: DeploymentRecord,
+    record: StackRecord,
     previous: DeploymentRecord | None,
 ) -> None:
     """Deploy a stack. Ask first if a new image would not find the data of `previous`."""

@@ -16,6 +16,7 @@ from typing import Any
 from omega.apps import naming
 from omega.apps.node.runtime import engine
 from omega.apps.node.sealed.copies import LIFETIME
+from omega.apps.records import supervisor_service
 from omega.core import remote_placement, routes
 from omega.core.errors import Refused
 
@@ -120,7 +121,7 @@ def create(app: str, domain: str, node_id: str) -> None:
     specs = _specs()
     labels = _free_labels(app, domain, specs)
     labels[naming.EXPIRES_LABEL] = str(int(time.time() + LIFETIME))
-    engine("POST", "/services/create", service_spec(app, specs[f"{app}_{naming.SUPERVISOR}"], labels, node_id))
+    engine("POST", "/services/create", service_spec(app, specs[supervisor_service.name_of(app)], labels, node_id))
 
 
 def remove(app: str) -> None:
@@ -134,7 +135,7 @@ def _specs() -> dict[str, Spec]:
 
 
 def _free_labels(app: str, domain: str, specs: Mapping[str, Spec]) -> dict[str, str]:
-    live = specs.get(f"{app}_{naming.SUPERVISOR}", {})
+    live = specs.get(supervisor_service.name_of(app), {})
     labels = labels_for(app, live.get("Labels") or {}, domain)
     for name, spec in specs.items():
         taken = routes.claimed_hosts(labels) & routes.claimed_hosts(spec.get("Labels") or {})
