@@ -78,6 +78,7 @@ LONG_FILES = {
     "lab/test_apps.py": [
         "salt/apps",
         "_utils/omega/apps/mounts.py",
+        "_utils/omega/apps/node/assignment.py",
         "_utils/omega/apps/node/data_phases.py",
         "_utils/omega/apps/node/departure.py",
         "_utils/omega/apps/node/requirements.py",
@@ -164,6 +165,7 @@ LONG_FILES = {
     "lab/test_unattended_updates.py": [
         "salt/updates",
         "_utils/omega/apps/node/checkpoints",
+        "_utils/omega/apps/node/assignment.py",
         "_utils/omega/apps/node/data_phases.py",
         "_utils/omega/apps/node/recovery.py",
         "_utils/omega/apps/node/release.py",

@@ -18,7 +18,7 @@ import pytest
 from lab_cluster import Cluster, reboot
 
 from omega.apps import naming
-from omega.core import layout
+from omega.core import consul_agent, layout
 from rpiomega_lab import engine, household, ingress, registry
 
 pytestmark = pytest.mark.long
@@ -518,3 +518,43 @@ def test_backups_follow_an_app_with_a_dump_and_a_host_path(cluster, project):
     finally:
         for node in (MASTER, NODE, OTHER):
             cluster.on(node, "rm -rf /var/lib/roaming*")
+
+
+def test_a_node_that_returns_alone_runs_its_app_until_it_learns_of_the_restore_elsewhere(cluster, project):
+    app = project("returning").write("""
+        services:
+          web: {<<: *web, ports: ['8089:8000'], volumes: ['www:/www']}
+        volumes: {www: {}}
+    """)
+    file = f"{app.data}/volumes/www/file"
+
+    def runs_on(node):
+        return bool(cluster.on(node, f"docker ps -q --filter label=rpiomega.app={app.name}"))
+
+    app.must_deploy("--ingress=none")
+    app.run("web", "echo saved > /www/file")
+    cluster.must("backup", "now", NODE)
+    with contextlib.ExitStack() as others_off:
+        with cluster.powered_off(NODE):
+            cluster.wait("the swarm to miss the node", lambda: f"{NODE} Down" in str(cluster.swarm_nodes()))
+            cluster.must("restore", "app", app.name, "--node", OTHER, "--yes")
+            # Without a token, as a worker or a removed node asks.
+            holders = f"docker exec rpiomega-consul consul kv get {consul_agent.DATA_HOLDERS}"
+            label = naming.label_of(app.name)
+            cluster.wait("Consul to know", lambda: json.loads(cluster.on(MASTER, holders))[label] == OTHER)
+            for node in (MASTER, OTHER):
+                others_off.enter_context(cluster.powered_off(node))
+
+        cluster.wait("the old copy to start", lambda: runs_on(NODE))
+        assert (app.row()["nodes"], app.row()["running"]) == ([NODE], 1)
+        cluster.must("logs", app.name)
+        cluster.must("stop", app.name)
+        assert not runs_on(NODE)
+        cluster.must("start", app.name)
+        cluster.on(NODE, f"docker exec {app.name}-web-1 sh -c 'echo late > /www/file'")
+
+    cluster.wait("the app to run only on its new node", lambda: runs_on(OTHER) and not runs_on(NODE), 300)
+    cluster.wait_in_service()
+    move_as_status_says(cluster, "former-copy")
+    assert cluster.on(OTHER, f"cat {file}") == "saved"
+    assert cluster.on(NODE, f"grep -rlx late {app.data}.kept")

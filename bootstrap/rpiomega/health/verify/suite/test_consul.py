@@ -94,8 +94,10 @@ def test_the_http_api_is_a_socket_for_root_only(host):
 
 
 def test_keys_are_not_readable_without_a_token(host, site):
-    result = host.run(f"docker exec {site['consul']['container']} consul kv get -recurse rpiomega/")
-    assert result.stdout.strip() == "", "keys are readable without a token"
+    result = host.run(f"docker exec {site['consul']['container']} consul kv get -keys -separator= rpiomega/")
+    public = (consul_agent.DATA_HOLDERS, consul_agent.DEPLOYMENTS)
+    private = [key for key in result.stdout.split() if not key.startswith(public)]
+    assert private == [], "keys are readable without a token"
     # Releases differ: an empty answer, or a refusal.
     asked = result.rc == 0 or "Permission denied" in result.stderr or "403" in result.stderr
     assert asked, f"cannot query the agent: {result.stderr.strip()}"
