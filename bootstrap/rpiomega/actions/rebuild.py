@@ -184,8 +184,9 @@ class Rebuild:
         self._survey = replace(self._gather(), old_swarm=self._survey.old_swarm)
         self._plan = rebuild_plan.plan(self._survey, self.choices)
         master = self.session.master()
+        apps = record_store.only_apps(self._survey.deployments)
         for app, node in self.choices.items():
-            master.invoke(record_store.save, layout.SECRETS, app, replace(self._survey.deployments[app], node=node))
+            master.invoke(record_store.save, layout.SECRETS, app, replace(apps[app], node=node).to_text())
         master.invoke(on_node.allow_new_consul, self._plan.replica_records)
 
     def _create_consul(self, row: Row) -> None:

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 
 from omega.apps import naming
 from omega.apps.node.placement import Placement, SwarmListing
-from omega.apps.records.record_store import DeploymentRecord
+from omega.apps.records.record_store import DeploymentRecord, StackRecord, only_apps
 from omega.core import constraints, routes
 from omega.replication import memory
 from omega.replication.protocol import Record
@@ -69,7 +69,7 @@ def plan(survey: Survey, choices: Mapping[str, str]) -> RebuildPlan:
     :raises Refused: ``ambiguous_data``: several nodes may have the current data of an app
     :raises BadInput: a choice names no app, or a node without its data
     """
-    apps = {name: record for name, record in survey.deployments.items() if record.version}
+    apps = only_apps(survey.deployments)
     for app in choices.keys() - apps.keys():
         raise BadInput(f"--data: there is no app {app}", f"the apps are: {', '.join(apps) or 'none'}")
     result = RebuildPlan()
@@ -151,8 +151,10 @@ def losses(survey: Survey) -> list[str]:
 def empty_volumes(survey: Survey) -> Iterator[str]:
     """Yield a line for each volume of a stack that is not on its node. The new swarm cannot know that it existed."""
     for stack, record in survey.deployments.items():
+        if not isinstance(record, StackRecord):
+            continue
         volumes = record.compose.get("volumes") or {}
-        for name, service in record.compose.get("services", {}).items():
+        for name, service in record.services.items():
             placement = (service.get("deploy") or {}).get("placement") or {}
             spec = {"TaskTemplate": {"Placement": {"Constraints": placement.get("constraints") or []}}}
             hostnames = constraints.values(spec, "node.hostname", "==")

@@ -13,7 +13,7 @@ from omega.apps import naming
 from omega.apps.node import placement
 from omega.apps.node.placement import NodeDetails, SwarmListing
 from omega.apps.records import record_store
-from omega.apps.records.record_store import DeploymentRecord
+from omega.apps.records.record_store import AppRecord, StackRecord
 from omega.apps.version import AppVersion
 from omega.core import damage, layout
 from omega.replication import memory
@@ -35,11 +35,10 @@ NODES = {name: {"name": name, "address": f"10.0.0.{at}", "roles": ROLES[name]} f
 SITE = Site.model_validate({"cluster": "home", "nodes": NODES})
 BLANK = RebuildFacts(free_mb=10_000)
 HAS_FOLDER = replace(BLANK, folders=["wiki"])
-STACK = DeploymentRecord(0.0, 60, False, {}, {}, [])
 
 
 def app_on(node):
-    return replace(STACK, node=node, version=AppVersion({"name": "wiki", "services": {}}))
+    return AppRecord(0.0, 60, node=node, version=AppVersion({"name": "wiki", "services": {}}))
 
 
 def swarm_nodes(labelled=""):
@@ -142,7 +141,9 @@ def test_only_what_no_record_has_is_named_as_lost():
 
 def test_a_stacks_missing_volume_is_named():
     service = {"deploy": {"placement": {"constraints": ["node.hostname == w"]}}, "volumes": [{"source": "db"}]}
-    stacks = {"shop": replace(STACK, compose={"services": {"db": service}, "volumes": {"db": {"name": "shop_db"}}})}
+    stacks = {
+        "shop": StackRecord(0.0, 60, compose={"services": {"db": service}, "volumes": {"db": {"name": "shop_db"}}})
+    }
     present = replace(BLANK, volumes=["shop_db"])
     assert not list(rebuild_plan.empty_volumes(Survey(SITE, stacks, {"w": present})))
     assert len(list(rebuild_plan.empty_volumes(Survey(SITE, stacks, {"a": present, "w": BLANK})))) == 1
@@ -233,7 +234,7 @@ def test_a_failover_after_the_confirmation_counts(cluster):
 def test_the_owners_choice_is_recorded(cluster):
     cluster.facts["w"] = HAS_FOLDER
     cluster.rebuild(wiki="w")
-    assert cluster.sent("save")[0][1]["record"]["node"] == "w"
+    assert record_store.parse(cluster.sent("save")[0][1]["text"]).node == "w"
     assert cluster.sent("label")[0][1]["node_id"] == "id-w"
 
 

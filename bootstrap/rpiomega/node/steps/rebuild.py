@@ -193,7 +193,7 @@ def _suspend_replication(board: Board) -> None:
 
 
 def start_apps(names: list[str]) -> list[str]:
-    """Start apps without their supervisors, which take them over later. Return why some have not started."""
+    """Start apps now, without the grace period of `omega.apps.node.autostart`. Return why some have not started."""
     problems = []
     for name in names:
         try:
