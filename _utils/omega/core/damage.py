@@ -13,10 +13,11 @@ _SWARM = re.compile(
     r"|\bWAL\b|\bwal(pb)?: |\bsnap: |raft log corrupted|tocommit\(|(failed|unable) to decrypt"
     r"|swarm component could not be started.*(invalid database|invalid character|unexpected end of JSON)"
 )
-# From Consul (agent/consul/server.go, agent/agent.go), hashicorp/raft and BoltDB.
+# From Consul (agent/consul/server.go, agent/agent.go) and hashicorp/raft. BoltDB has no checksums, so most damage
+# ends in a panic with any text (measured on 1.8.7).
 _CONSUL = re.compile(
     r"Failed to start Raft|failed to (load any existing snapshots|get (last )?log)"
-    r"|^panic: .*(log not found|page|freelist|decode|checksum)|^unexpected fault address"
+    r"|^panic: |^unexpected fault address"
 )
 
 

@@ -294,3 +294,15 @@ def test_the_facts_need_no_docker(tmp_path, monkeypatch):
 )
 def test_neither_a_slow_clock_nor_an_absent_manager_is_damage(error, is_damage):
     assert bool(damage.of_swarm(error)) is is_damage
+
+
+@pytest.mark.parametrize(
+    ("log", "is_damage"),
+    [
+        ('[ERROR] agent: error="Failed to start Consul server: Failed to start Raft: invalid database"', True),
+        ("panic: runtime error: index out of range\n\ngithub.com/boltdb/bolt.(*DB).page(...)", True),
+        ('[ERROR] agent: error="Failed to start Consul server: bind: cannot assign requested address"', False),
+    ],
+)
+def test_a_missing_address_is_no_damage_of_consul(log, is_damage):
+    assert bool(damage.of_consul(log)) is is_damage
