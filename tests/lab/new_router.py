@@ -29,6 +29,8 @@ def swap_router(lab):
         if container not in boards:
             _renumber(["nsenter", "--net", f"--target={container.attrs['State']['Pid']}"], lab, new)
     for board in boards:
+        # The real vendors keep their names, but their stand-ins have moved.
+        engine.run(board, f"sed -i 's/{_prefix(lab)}/{_prefix(new)}/g' /etc/apt/sources.list.d/*")
         # As when the Wi-Fi returns: this interface gets a lease from the new router.
         engine.run(board, "[ ! -e /sys/class/net/wlan0 ] || nmcli device connect wlan0")
 
@@ -66,7 +68,11 @@ def _renumber(enter, lab, new):
 
 
 def _renumbered(text, lab, new):
-    return text.replace(lab.address(0).removesuffix("0"), new.address(0).removesuffix("0"))
+    return text.replace(_prefix(lab), _prefix(new))
+
+
+def _prefix(lab):
+    return lab.address(0).removesuffix("0")
 
 
 def _run(*command):

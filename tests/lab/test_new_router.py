@@ -1,6 +1,6 @@
 """A new router with another subnet: one `rpiomega up` moves the cluster, with its apps and backups.
 
-The former subnet is gone, see new_router.py. `-k single` has one board with a backup disk, and `-k managers` three
+The former subnet is gone, see new_router.py. `-k single` has one board, and `-k managers` three
 managers with a replicated app. The tests are steps, in their order.
 """
 
@@ -55,17 +55,16 @@ def cluster(request, restore_lab):
     if not cluster.lab.ingress:
         cluster.extend(ingress=True)
     former = cluster.lab
-    if request.param == "single":
-        firewall = {"allow": {"default": [former.subnet], "22/tcp": [former.subnet, "fe80::/10"]}}
-        cluster.edit_site(firewall=firewall)
-        usb_disk.attach(former, cluster.master)
-        cluster.must("backup", "init", "--disk", f"{cluster.master}:{usb_disk.MOUNT_POINT}")  # it applies the edit
-        deploy(cluster, ["8080:8000", f"{former.node_address(cluster.master)}:8081:8000"])
-    else:
+    cluster.edit_site(firewall={"allow": {"22/tcp": [former.subnet, "fe80::/10"]}})
+    if request.param == "managers":
         cluster.edit_site(replication={"size": "1G", "interval": 10})
-        cluster.must("apply")
+    usb_disk.attach(former, cluster.master)
+    cluster.must("backup", "init", "--disk", f"{cluster.master}:{usb_disk.MOUNT_POINT}")  # it applies the edits too
+    if request.param == "managers":
         deploy(cluster, ["8080:8000"], "--replicate", "--node", "rpiomega-2")
         without_hosts(former)
+    else:
+        deploy(cluster, ["8080:8000", f"{former.node_address(cluster.master)}:8081:8000"])
     cluster.must("ca", "--out", str(former.ca_file))
     cluster.lab = new_router.swap_router(former)
     new_router.edit_site(cluster.lab, former)

@@ -9,9 +9,8 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from omega.apps.node import control, release
-from omega.apps.records.record_store import ADDRESS_PERMISSION, DeploymentRecord
+from omega.apps.records.record_store import ADDRESS_PERMISSION, AppRecord
 from omega.core.errors import Failure
-from omega.plans import gate
 from omega.plans.cluster import Cluster
 
 _IPV4 = re.compile(
@@ -26,17 +25,19 @@ def default_address(present: str, master: ipaddress.IPv4Interface) -> str:
     return f"{str(master.ip).rpartition('.')[0]}.{present.rpartition('.')[2]}"
 
 
-def renumbered(record: DeploymentRecord, address: str, changes: Mapping[str, str]) -> DeploymentRecord:
+def renumbered(record: AppRecord, address: str, changes: Mapping[str, str]) -> AppRecord:
     """Return an app's record with its new `address`. `changes`: {former address: new address} of the nodes."""
-    version = record.app_version
-    effect = record.permissions.get(ADDRESS_PERMISSION + version.address, "")
-    record = gate.with_address(record, address, effect)
-    return replace(record, version=version.in_network(address, _with_own(changes, version.address, address)))
+    version = record.version
+    permissions = dict(record.permissions)
+    if effect := permissions.pop(ADDRESS_PERMISSION + version.address, None):
+        permissions[ADDRESS_PERMISSION + address] = effect
+    version = version.in_network(address, _with_own(changes, version.address, address))
+    return replace(record, version=version, permissions=permissions)
 
 
-def store(cluster: Cluster, record: DeploymentRecord, address: str, changes: Mapping[str, str]) -> None:
+def store(cluster: Cluster, record: AppRecord, address: str, changes: Mapping[str, str]) -> None:
     """Give an app its `renumbered` version, on its node and on the master. This needs neither Swarm nor Consul."""
-    version = record.app_version
+    version = record.version
     new = renumbered(record, address, changes)
     if new == record:
         return

@@ -79,6 +79,7 @@ class Rebuild:
         self._survey = Survey(session.site, {}, {})
         self._plan = RebuildPlan()
         self._losses: list[str] = []
+        self._starts_apps = True
 
     def check(self, with_clocks: bool = True) -> None:
         """Find each app's data, and print it with what will not return. Changes nothing, and needs only SSH.
@@ -105,11 +106,15 @@ class Rebuild:
             self.session.warn(f"warning: {line}")
 
     def check_salt(self, row: Row) -> None:
-        """Raise NodeError unless a node gets its pillar from the master, as `build_phases` require."""
-        states.apply_states(self.session.node(row.name, row), [states.SYNC_MODULES])
+        """Raise NodeError unless a node's `salt-call` reaches the master, as `build_phases` require."""
+        self.session.node(row.name, row).call("test.ping", read_only=True)
 
-    def teardown_phases(self) -> list[AnyPhase]:
-        """Return the phases that end the old swarm and Consul. They need only SSH, and restart the apps."""
+    def teardown_phases(self, start_apps: bool = True) -> list[AnyPhase]:
+        """Return the phases that end the old swarm and Consul; the first only reads Consul. They need only SSH.
+
+        :param start_apps: False if the apps cannot start before the states are applied
+        """
+        self._starts_apps = start_apps
         master = self.session.site.master.name
         return [
             NodePhase("Save your keys from Consul", [master], self._export_keys),
@@ -178,7 +183,7 @@ class Rebuild:
         if row.name == self.session.site.master.name or row.name in self._survey.managers:
             row.notes.append(f"the old state is in {kept}")
         apps = [app for app, name in self._plan.nodes.items() if name == row.name and not self._plan.is_replicated(app)]
-        if apps and self.session.site.nodes[row.name].availability != "drain":
+        if self._starts_apps and apps and self.session.site.nodes[row.name].availability != "drain":
             row.notes += node.invoke(on_node.start_apps, apps)
 
     def _choose_data(self) -> None:
@@ -186,8 +191,9 @@ class Rebuild:
         self._survey = replace(self._gather(), old_swarm=self._survey.old_swarm)
         self._plan = rebuild_plan.plan(self._survey, self.choices)
         master = self.session.master()
+        apps = record_store.only_apps(self._survey.deployments)
         for app, node in self.choices.items():
-            master.invoke(record_store.save, layout.SECRETS, app, replace(self._survey.deployments[app], node=node))
+            master.invoke(record_store.save, layout.SECRETS, app, replace(apps[app], node=node).to_text())
         master.invoke(on_node.allow_new_consul, self._plan.replica_records)
 
     def _create_consul(self, row: Row) -> None:

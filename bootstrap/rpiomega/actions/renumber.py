@@ -13,10 +13,10 @@ import ipaddress
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 
-from omega.apps.records.record_store import DeploymentRecord
+from omega.apps.records.record_store import AppRecord, DeploymentRecord, only_apps
 from omega.plans import renumber as plan
 from rpiomega import revision
-from rpiomega.actions import apply, states
+from rpiomega.actions import apply
 from rpiomega.actions.deploy import records
 from rpiomega.actions.deploy.cluster import SshCluster
 from rpiomega.actions.rebuild import Rebuild
@@ -124,18 +124,20 @@ class Renumbering:
         session.say("The site file gives nodes other addresses, so the whole cluster has to follow.")
         names = session.select()
         rebuild = Rebuild(session, choices)
+        save_consul_keys, *teardown = rebuild.teardown_phases(start_apps=False)
         phases: list[AnyPhase] = [
             NodePhase("Find the boards, and check their new addresses", names, self._examine, read_only=True),
             Phase("Check that the cluster can follow", self._check, read_only=True),
             # A board that was switched off has a stale clock, and no way to a time server yet.
             Phase("Find the apps' data", lambda: rebuild.check(with_clocks=False), read_only=True),
             Phase("Record the change on the master", lambda: self._mark(is_unfinished=True)),
+            save_consul_keys,  # Consul cannot start again once the address is gone
             NodePhase("Set the new addresses", list(self.site.home_nodes), self._set_address),
             Phase("Give the apps their new addresses", self._renumber_apps),
             apply.bootstrap_phase(session, names, reboot=reboot),
             apply.accept_phase(session, names),
-            NodePhase("Update the firewall, and what the apps need", names, self._prepare_node),
-            *rebuild.teardown_phases(),
+            NodePhase("Check that the nodes reach the Salt master", names, rebuild.check_salt),
+            *teardown,
             *rebuild.build_phases(),
             Phase("Record that the change is complete", self._finish),
         ]
@@ -219,15 +221,15 @@ class Renumbering:
             yield f"network.dns: {server} is in the former network; name another server, or remove the key"
 
     @property
-    def _apps(self) -> dict[str, DeploymentRecord]:
-        return {name: record for name, record in self._records.items() if record.version}
+    def _apps(self) -> dict[str, AppRecord]:
+        return only_apps(self._records)
 
     def _address_of(self, app: str) -> str:
-        return self._chosen.get(app) or plan.default_address(self._apps[app].app_version.address, self._lan)
+        return self._chosen.get(app) or plan.default_address(self._apps[app].version.address, self._lan)
 
     def _app_problems(self) -> Iterator[str]:
         future = {app: plan.renumbered(record, self._address_of(app), {}) for app, record in self._apps.items()}
-        with_address = [app for app, record in self._apps.items() if record.app_version.address]
+        with_address = [app for app, record in self._apps.items() if record.version.address]
         for app in sorted(self._chosen.keys() - with_address):
             yield f"--app-address: {app} is not an app with an address of its own"
         for app in with_address:
@@ -251,7 +253,7 @@ class Renumbering:
         moves = {f"node {name}": (former, self.site.nodes[name].address) for name, former in self._former.items()}
         moves["ingress"] = (flatten(settings(self._master.site)).get("ingress.address", ""), self.site.ingress.address)
         for app, record in self._apps.items():
-            moves[f"app {app}"] = (record.app_version.address, self._address_of(app))
+            moves[f"app {app}"] = (record.version.address, self._address_of(app))
         for subject, (former, new) in moves.items():
             if former != new:
                 yield f"  {subject}: {former or 'none'} -> {new or 'none'}"
@@ -263,7 +265,7 @@ class Renumbering:
                 yield f"warning: {key} in the site file still has {', '.join(addresses)}"
         for name, record in self._records.items():
             values = [service.get(key) for service in record.services.values() for key in OWNERS_KEYS]
-            if record.version:
+            if isinstance(record, AppRecord):
                 values.append(record.version.compose.get("volumes"))  # such as the share of a NAS
             if addresses := self._former_addresses_in(values):
                 yield f"warning: the settings of {name} have {', '.join(addresses)}: correct them later, and deploy it"
@@ -291,20 +293,13 @@ class Renumbering:
         for app in self._apps:
             with cluster.lock(app, LOCK_TIMEOUT):
                 record = cluster.read_record(app)
-                if record and record.version:
+                if isinstance(record, AppRecord):
                     plan.store(cluster, record, self._address_of(app), self._changes)
-
-    def _prepare_node(self, row: Row) -> None:
-        """The rebuild starts the apps before it applies the highstate."""
-        names = ["packages.proxy", "firewall"]
-        if self.site.swarm.enabled:
-            names += ["registry", "apps"]
-        states.apply_states(self.session.node(row.name, row), names)
 
     def _finish(self) -> None:
         cluster = SshCluster(self.session)
-        for app, record in records.read(self.session).items():
-            if record.version and record.version.replicate:
+        for app, record in self._apps.items():
+            if record.version.replicate:
                 plan.update_standby(cluster, app)
         self._mark(is_unfinished=False)
 
@@ -315,7 +310,7 @@ class Renumbering:
         if site.ingress.domain:
             yield f"next: point *.{site.ingress.domain} and your router's forwarded ports to {site.ingress.address}"
         for app, record in self._apps.items():
-            if record.app_version.address:
+            if record.version.address:
                 yield f"next: give the clients of {app} its address {self._address_of(app)}"
         if site.backup.enabled:
             yield f"next: rpiomega backup now{self.session.site_option}"

@@ -10,13 +10,11 @@ import yaml
 from fake_node import FakeNode
 from simulated_apps import APP, record_of, version_of
 
-from omega.apps import naming
 from omega.apps.node import release
 from omega.apps.records import record_store
-from omega.apps.version import AppVersion
 from omega.plans import gate
 from omega.plans import renumber as plan
-from rpiomega.actions import apply, renumber, states
+from rpiomega.actions import apply, renumber
 from rpiomega.actions.deploy import lock, records
 from rpiomega.errors import NodeError, NodesFailed, Refused
 from rpiomega.node.doctor import identity
@@ -76,13 +74,13 @@ class Home:
         self.node = FakeNode(answers).install(monkeypatch)
         rebuild = SimpleNamespace(
             check=lambda with_clocks: None,
-            teardown_phases=lambda: [Phase("", lambda: self._change("teardown"))],
-            build_phases=lambda: [Phase("", lambda: self._change("build"))],
+            teardown_phases=lambda start_apps: [self._phase("export"), self._phase("teardown")],
+            check_salt=lambda row: None,
+            build_phases=lambda: [self._phase("build")],
         )
         monkeypatch.setattr(renumber, "Rebuild", lambda *_: rebuild)
         monkeypatch.setattr(apply, "bootstrap_phase", lambda *_, **__: Phase("", self._bootstrap))
         monkeypatch.setattr(apply, "accept_phase", lambda *_: Phase("", lambda: None))
-        monkeypatch.setattr(states, "apply_states", lambda *_: None)
         monkeypatch.setattr(formula, "find", lambda: None)
         monkeypatch.setattr(records, "read", lambda session: {APP: self.record})
         monkeypatch.setattr(lock, "hold", lambda *_: nullcontext())
@@ -96,6 +94,9 @@ class Home:
             self.power_cut_before = None
             raise NodeError("power cut")
         self.changes.append(what)
+
+    def _phase(self, what):
+        return Phase(what, lambda: self._change(what))
 
     def _board(self, _pool, _site, node, *_, **__):
         machine = reach.Machine("", Mark(node.name, "home"))
@@ -128,8 +129,7 @@ class Home:
 
     def _save(self, _node, arguments):
         self._change("record")
-        self.record = replace(self.record, version=AppVersion.from_text(self.installed.to_text()))
-        assert arguments["record"]["version"]["renumbered"] == self.installed.renumbered
+        self.record = record_store.parse(arguments["text"])
 
     def _bootstrap(self):
         self._change("bootstrap")
@@ -171,11 +171,12 @@ def test_an_unchanged_cluster_needs_one_query(home):
 
 def test_the_addresses_are_confirmed_before_anything_is_taken_down(home):
     assert home.up()
-    assert sorted(home.changes[1:3]) == [f"eth0 {NEW}.11", f"eth0 {NEW}.12"]
-    assert home.changes[3:] == ["version on pi2", "record", "bootstrap", "teardown", "build", "mark"]
+    assert home.changes[:2] == ["mark", "export"]
+    assert sorted(home.changes[2:4]) == [f"eth0 {NEW}.11", f"eth0 {NEW}.12"]
+    assert home.changes[4:] == ["version on pi2", "record", "bootstrap", "teardown", "build", "mark"]
 
 
-@pytest.mark.parametrize("done", range(9))
+@pytest.mark.parametrize("done", range(10))
 def test_up_finishes_after_a_power_cut_at_any_step(home, done):
     home.power_cut_before = done
     with pytest.raises((NodeError, NodesFailed)):
@@ -248,7 +249,6 @@ def test_a_record_follows_and_its_version_keeps_its_id():
     assert after.version.id == before.version.id
     assert list(after.version.logins) == [f"{NEW}.11:5490"]
     assert list(after.permissions) == [f"address:{NEW}.53"]
-    assert after.compose["services"][naming.SUPERVISOR]["deploy"]["labels"][naming.ADDRESS_LABEL] == f"{NEW}.53"
     assert plan.renumbered(after, f"{NEW}.53", CHANGES) == after
 
 
