@@ -11,9 +11,12 @@ import json
 import re
 import subprocess
 
+from omega.core import layout
 from rpiomega_lab import engine, network, pi
 
 NOBODY = 254  # in the new subnet
+# On a board. The real services on the Internet keep their names, but their stand-ins move.
+INTERNET_URLS = f"/etc/apt/sources.list.d/* {layout.SECRETS}/backup/bucket.json"
 
 
 def swap_router(lab):
@@ -29,8 +32,8 @@ def swap_router(lab):
         if container not in boards:
             _renumber(["nsenter", "--net", f"--target={container.attrs['State']['Pid']}"], lab, new)
     for board in boards:
-        # The real vendors keep their names, but their stand-ins have moved.
-        engine.run(board, f"sed -i 's/{_prefix(lab)}/{_prefix(new)}/g' /etc/apt/sources.list.d/*")
+        edit = f"sed -i 's/{_prefix(lab)}/{_prefix(new)}/g' $file"
+        engine.run(board, f"for file in {INTERNET_URLS}; do [ ! -f $file ] || {edit}; done")
         # As when the Wi-Fi returns: this interface gets a lease from the new router.
         engine.run(board, "[ ! -e /sys/class/net/wlan0 ] || nmcli device connect wlan0")
 
