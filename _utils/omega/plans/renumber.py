@@ -43,7 +43,7 @@ def store(cluster: Cluster, record: AppRecord, address: str, changes: Mapping[st
         return
     # After a failover, the record names the wrong node. The master comes last, so that a repeated run sees the change.
     nodes = cluster.site.managers if version.replicate else [record.node]
-    for node in nodes:
+    for node in cluster.site.addresses.keys() & nodes:  # the app's node may have been removed
         cluster.call(node, release.renumber, version.name, address, _with_own(changes, version.address, address))
     cluster.save_record(version.name, new)
 

@@ -312,5 +312,7 @@ class Renumbering:
         for app, record in self._apps.items():
             if record.version.address:
                 yield f"next: give the clients of {app} its address {self._address_of(app)}"
+        if site.backup.disk:
+            yield f"next: rpiomega backup kit{self.session.site_option}, because the kit has the disk's address"
         if site.backup.enabled:
             yield f"next: rpiomega backup now{self.session.site_option}"
