@@ -56,7 +56,7 @@ def wait_for_damage(cluster, command):
             return None
         return {finding["hint"] for finding in findings if finding["severity"] == "error"}
 
-    return cluster.wait(f"{command} to report the damage", hints)
+    return cluster.wait(f"{command} to report the damage", hints, timeout=60)
 
 
 def days_left(cluster, node):
@@ -80,8 +80,7 @@ def test_on_one_board_the_hint_leads_to_a_clean_status_with_all_writes(one_board
     cluster.wait("its task", lambda: cluster.on(node, "docker ps -q --filter name=by-hand") and writer.writes)
     damage(cluster, node)
     reboot(cluster.lab, node)
-    assert wait_for_damage(cluster, "status") == {"rpiomega rebuild"}
-    assert wait_for_damage(cluster, "doctor") == {"rpiomega rebuild"}
+    hints = wait_for_damage(cluster, "status") | wait_for_damage(cluster, "doctor")
 
     output = cluster.must("rebuild", "--yes")
 
@@ -91,6 +90,7 @@ def test_on_one_board_the_hint_leads_to_a_clean_status_with_all_writes(one_board
     cluster.on(node, f"test -d {kept}/swarm/raft -a -d {kept}/consul/raft")
     assert days_left(cluster, node) > 3600
     assert_has_all_writes(cluster, writer, node)
+    assert hints == {"rpiomega rebuild"}
 
 
 def test_three_managers_keep_the_primary_of_a_replicated_app(restore_lab):

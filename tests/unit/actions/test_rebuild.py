@@ -265,6 +265,8 @@ def test_the_new_consul_gets_the_owners_keys_of_an_interrupted_run_but_not_the_o
 def test_the_facts_need_no_docker(tmp_path, monkeypatch):
     monkeypatch.setattr(layout, "POOL", str(tmp_path / "pool"))
     monkeypatch.setattr(layout, "REPLICA_RECORDS", str(tmp_path / "replicas"))
+    write(tmp_path, "replicas/diary", '{"epoch": 12, "primary": "a"}')
+    write(tmp_path, "replicas/damaged", "\0\0")
     write(tmp_path, "pool/diary/live-12/file", "")
     write(tmp_path, layout.DOCKER_CONFIG, '{"data-root": "/mnt/docker"}')
     write(tmp_path, f"{layout.APP_DATA}/wiki/file", "")
@@ -277,6 +279,7 @@ def test_the_facts_need_no_docker(tmp_path, monkeypatch):
     facts = on_node.read_rebuild_facts(Board(str(tmp_path)))
     assert (facts.folders, facts.volumes, facts.live_epochs) == (["wiki"], ["shop_db"], {"diary": 12})
     assert facts.objects == [SwarmObject("service", "mine"), SwarmObject("secret", "key")]
+    assert facts.records == {"diary": Record(12, "a")}
     assert facts.nodes is None
 
 

@@ -13,6 +13,7 @@ from typing import Any, Optional
 
 from omega.apps.node import replicas, runtime, supervisor
 from omega.apps.node.placement import NodeDetails
+from omega.apps.records import record_store
 from omega.core import consul_agent, dockerd, files, layout, local_api, routes, service_data
 from omega.core.errors import Failure
 from omega.core.schema import Name
@@ -65,17 +66,23 @@ def read_rebuild_facts(board: Board) -> RebuildFacts:
     root = _data_root(board)
     nodes, _ = api.docker(board, "/nodes")
     folders = [path for path in board.glob(f"{layout.APP_DATA}/*/") if service_data.has_content(board.path(path))]
-    remembered = [os.path.basename(path) for path in board.glob(f"{layout.REPLICA_RECORDS}/*")]
     return RebuildFacts(
         now=time.time(),
         free_mb=files.free_bytes(board.path(root)) >> 20,
         folders=[os.path.basename(path.rstrip("/")) for path in folders],
         volumes=[path.split("/")[-2] for path in board.glob(f"{root}/volumes/*/_data")],
-        records={app: memory.Memory(app).record for app in remembered},
+        records=_remembered_records(),
         live_epochs={app: int(replicas.live_volume(app).rpartition("-")[2]) for app in replicas.primaries()},
         objects=_swarm_objects(board, nodes) if nodes else _objects_of_tasks(board),
         nodes={node["ID"]: NodeDetails.from_api(node) for node in nodes} if nodes else None,
     )
+
+
+def _remembered_records() -> dict[str, Record]:
+    """A damaged file reads as an empty record. In Consul, that would tell the standby to delete its copy."""
+    names = os.listdir(layout.REPLICA_RECORDS) if os.path.isdir(layout.REPLICA_RECORDS) else []
+    found = {name: memory.Memory(name).record for name in names if record_store.NAME.fullmatch(name)}
+    return {name: record for name, record in found.items() if record.epoch}
 
 
 def _data_root(board: Board) -> str:
