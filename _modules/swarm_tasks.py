@@ -5,7 +5,7 @@ Part of the module `swarm`; see swarm.py for the conventions. The file's name mu
 import it in search of its own module `service`.
 """
 
-from omega.core import execution
+from omega.core import execution, swarm_objects
 from omega.core import pillar as salt_pillar
 from omega.services.drain import Drain
 from omega.services.rebalance import Rebalance
@@ -138,7 +138,8 @@ def end_maintenance():
     `restart_policy: on-failure` that a reboot stopped after more than an hour of uptime.
 
     This also calls `swarm.reconcile_nodes` if an active node is unknown or has another node's hostname, if a service
-    lacks its constraint, or if a new node can be admitted.
+    lacks its constraint, or if a new node can be admitted. It saves the names of the swarm's objects for
+    `rpiomega rebuild`.
 
     :return: the names of the nodes that are back in service
     :raises CommandExecutionError: the engine or Consul is unreachable
@@ -154,7 +155,9 @@ def end_maintenance():
     try:
         if _needs_reconciling(engine, store):
             __salt__["swarm.reconcile_nodes"]()
-        if engine.local().control:
+        local = engine.local()
+        if local.control:
+            swarm_objects.save(local.data_root, swarm_objects.collect(engine.listed))
             data_labels.confirm(engine, store, data_labels.Peers(__opts__, __salt__))
             for stack in sorted({*salt_pillar.stack_records(__pillar__), *commits.names(store)}):
                 restart_stopped(engine, stack, SERVER_LIFETIME)

@@ -158,7 +158,7 @@ LONG_FILES = {
     "lab/test_maintenance.py": ["salt/clean", "*/clean.sls", "_utils/omega/services", "bootstrap/*/reset.py"],
     "lab/test_network_stacks.py": ["bootstrap/*/node/network/*", "bootstrap/*/static_address.py", "salt/arp"],
     "lab/test_new_release.py": ["bootstrap/*/salt_pip.py", "*/restic_release.py", "_utils/omega/backup/install.py"],
-    "lab/test_rebuild.py": ["bootstrap/*/rebuild*.py", "*/damage.py", "tests/lab/aging.py"],
+    "lab/test_rebuild.py": ["bootstrap/*/rebuild*.py", "*/damage.py", "*/swarm_objects.py", "tests/lab/aging.py"],
     "lab/test_replicated_nodes.py": ["salt/replication", "bootstrap/*/actions/replication.py", *STORIES["eviction"]],
     "lab/test_salt_packages.py": ["bootstrap/*/salt_onedir.py", "salt/rpiomega/locks/onedir.txt"],
     "lab/test_slow_master.py": ["bootstrap/*/salt_config.py"],

@@ -3,6 +3,9 @@
 import itertools
 import json
 import re
+import signal
+import subprocess
+import time
 
 import aging
 import commands
@@ -14,6 +17,7 @@ from rpiomega_lab import household
 
 pytestmark = pytest.mark.long
 PLAIN, REPLICATED = 8090, 8091  # the apps' ports
+KINDS = ("service", "secret", "network", "label")  # of BY_HAND
 APP = """\
 name: {name}
 services:
@@ -24,7 +28,24 @@ services:
     volumes: [data:/data]
 volumes: {{data: {{}}}}
 """
-BY_HAND = "docker service create --detach --quiet --name by-hand --network host python:3-slim sleep infinity"
+STACK = """\
+name: shop
+services:
+  db:
+    image: python:3-slim
+    command: sleep infinity
+    init: true
+    volumes: [data:/data]
+    deploy: {{placement: {{constraints: [node.hostname == {node}]}}}}
+volumes: {{data: {{}}}}
+"""
+BY_HAND = """
+docker service create --detach --name by-hand --replicas 0 python:3-slim
+echo text | docker secret create by-hand -
+docker network create --driver overlay by-hand
+docker node update --label-add by-hand=yes $(hostname)
+salt-call swarm.end_maintenance  # the job that runs every five minutes
+"""
 
 
 def deploy(cluster, name, port, *options):
@@ -42,21 +63,24 @@ def assert_has_all_writes(cluster, writer, node):
     assert acknowledged
     assert acknowledged <= set(stored)
     assert {write.node for write in writer.writes} == {node}
-    times = [write.time for write in writer.writes]
-    print(f"the longest gap between two writes: {max(b - a for a, b in itertools.pairwise(times)):.0f} s")
 
 
-def wait_for_damage(cluster, command):
-    """Return the hints of all errors, once `status` or `doctor` reports the damage."""
+def longest_outage(writer, since):
+    """Return the longest time without a write after the monotonic time `since`, in seconds."""
+    times = [since, *(write.time for write in writer.writes if write.time > since), time.monotonic()]
+    return max(later - earlier for earlier, later in itertools.pairwise(times))
 
-    def hints():
+
+def wait_for_hint(cluster, command):
+    """Wait until `status` or `doctor` reports damage, and all its errors lead to a rebuild."""
+
+    def is_unanimous():
         findings = json.loads(cluster.rpiomega(command, "--json").stdout)["findings"]
         print(findings)
-        if "damaged" not in [finding["check"] for finding in findings]:
-            return None
-        return {finding["hint"] for finding in findings if finding["severity"] == "error"}
+        hints = {finding["hint"] for finding in findings if finding["severity"] == "error"}
+        return hints == {"rpiomega rebuild"} and "damaged" in [finding["check"] for finding in findings]
 
-    return cluster.wait(f"{command} to report the damage", hints, timeout=60)
+    cluster.wait(f"{command} to lead to a rebuild", is_unanimous, timeout=60)
 
 
 def days_left(cluster, node):
@@ -77,20 +101,47 @@ def test_on_one_board_the_hint_leads_to_a_clean_status_with_all_writes(one_board
     node = cluster.master
     writer = ledger.Writer(cluster.lab, [node], PLAIN)
     cluster.on(node, BY_HAND)
-    cluster.wait("its task", lambda: cluster.on(node, "docker ps -q --filter name=by-hand") and writer.writes)
+    cluster.wait("a write", lambda: writer.writes)
     damage(cluster, node)
     reboot(cluster.lab, node)
-    hints = wait_for_damage(cluster, "status") | wait_for_damage(cluster, "doctor")
+    booted = time.monotonic()
+    cluster.wait("the app to start by itself", lambda: writer.writes[-1].time > booted)
+    wait_for_hint(cluster, "status")
+    wait_for_hint(cluster, "doctor")
+    assert "rpiomega rebuild" in cluster.rpiomega("apply", timeout=120).stdout
+    started = time.monotonic()
 
     output = cluster.must("rebuild", "--yes")
 
+    outage = longest_outage(writer, started)
+    print(f"the app was down for {outage:.0f} s")
+    assert outage < cluster.lab.timeout(30)
     cluster.must("status")
-    assert "service by-hand" in output
+    assert set(re.findall(r"(?m)^  (\w+) ([\w-]+)", output)) == {(kind, "by-hand") for kind in KINDS}
     kept = re.search(r"/var/lib/rpiomega/before-rebuild/\w+", output)[0]
     cluster.on(node, f"test -d {kept}/swarm/raft -a -d {kept}/consul/raft")
     assert days_left(cluster, node) > 3600
     assert_has_all_writes(cluster, writer, node)
-    assert hints == {"rpiomega rebuild"}
+
+
+def test_an_interrupted_rebuild_is_reported_and_repeated_and_a_stack_keeps_its_volume(one_board):
+    cluster = one_board
+    file = cluster.lab.folder / "shop.yaml"
+    file.write_text(STACK.format(node=cluster.master))
+    cluster.must("deploy", str(file), "--kind=stack")
+    cluster.must("exec", "shop", "db", "--", "sh", "-c", "echo kept > /data/note")
+
+    environment = cluster.environment | {"PYTHONUNBUFFERED": "1"}
+    with subprocess.Popen(cluster.command("rebuild", "--yes"), stdout=subprocess.PIPE, env=environment) as run:
+        next(line for line in run.stdout if b"the old state is in" in line)
+        run.send_signal(signal.SIGKILL)
+    reboot(cluster.lab, cluster.master)
+    wait_for_hint(cluster, "status")
+
+    cluster.must("rebuild", "--yes")
+
+    cluster.must("status")
+    assert cluster.must("exec", "shop", "db", "--", "cat", "/data/note").strip() == "kept"
 
 
 def test_three_managers_keep_the_primary_of_a_replicated_app(restore_lab):
@@ -109,7 +160,7 @@ def test_three_managers_keep_the_primary_of_a_replicated_app(restore_lab):
         aging.expire_swarm_certificate(cluster, node)
     for node in cluster.names:
         cluster.on(node, "systemctl start docker")
-    assert "rpiomega rebuild" in wait_for_damage(cluster, "status")
+    cluster.wait("the hint", lambda: "hint: rpiomega rebuild" in cluster.rpiomega("status").stdout)
 
     cluster.must("rebuild", "--yes")
 

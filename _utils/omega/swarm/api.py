@@ -165,7 +165,7 @@ class Engine:
         """
         Return the decoded descriptions of all objects of one kind.
 
-        :param kind: "containers"; on a manager also "services", "tasks", "secrets", "configs" or "networks"
+        :param kind: "containers"; on a manager also "nodes", "services", "tasks", "secrets", "configs" or "networks"
         :param filters: the engine's filters, such as {"label": "a=b"}
         :param more: further query parameters; `status=True` adds task counts to services
         """

@@ -98,7 +98,7 @@ class Rebuild:
         if self._losses:
             say("Made by hand, and lost unless a state of yours creates it:", *(f"  {line}" for line in self._losses))
         if not self._survey.old_swarm:
-            say("The old swarm cannot be read: it may have more labels, networks and secrets that were made by hand.")
+            say("The old swarm cannot be read, so what was made by hand in its last five minutes is not known.")
         say("Tokens and services that you have added to Consul by hand are lost.")
         for line in [*rebuild_plan.empty_volumes(self._survey), *self._left_out()]:
             self.session.warn(f"warning: {line}")

@@ -134,10 +134,11 @@ def _listed(nodes: set[str]) -> str:
 
 
 def losses(survey: Survey) -> list[str]:
-    """Return a line for each thing that the new swarm will lack, as far as the nodes know it."""
+    """Return a line for each thing that the new swarm will lack, as far as the managers know it."""
     stacks = {*survey.deployments, routes.INGRESS_STACK}
     lines = set()
-    for facts in survey.facts.values():
+    managers = list(survey.managers.values())
+    for facts in [facts for facts in managers if facts.nodes] or managers:
         for item in facts.objects:
             if item.stack not in stacks and not naming.is_sealed(item.name):
                 lines.add(f"{item.kind} {item.name}")

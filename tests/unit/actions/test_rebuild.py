@@ -15,7 +15,8 @@ from omega.apps.node.placement import NodeDetails, SwarmListing
 from omega.apps.records import record_store
 from omega.apps.records.record_store import AppRecord, StackRecord
 from omega.apps.version import AppVersion
-from omega.core import damage, layout
+from omega.core import damage, layout, swarm_objects
+from omega.core.swarm_objects import SwarmObject
 from omega.replication import memory
 from omega.replication.protocol import Record
 from rpiomega.actions import rebuild, rebuild_plan
@@ -23,7 +24,7 @@ from rpiomega.actions.rebuild_plan import Survey
 from rpiomega.errors import BadInput, NodeError, NodesFailed, Refused
 from rpiomega.node.board import Board
 from rpiomega.node.steps import rebuild as on_node
-from rpiomega.node.steps.rebuild import RebuildFacts, SwarmObject
+from rpiomega.node.steps.rebuild import RebuildFacts
 from rpiomega.node.steps.services import wait_for_services
 from rpiomega.remote import reach
 from rpiomega.remote.phases import run_phases
@@ -136,7 +137,7 @@ def test_a_node_that_could_not_join_again_is_refused(facts):
 def test_only_what_no_record_has_is_named_as_lost():
     objects = [SwarmObject("service", "wiki_supervisor", "wiki"), SwarmObject("service", "mine_db", "mine")]
     objects += [SwarmObject("service", "rpiomega-ingress_traefik", "rpiomega-ingress"), SwarmObject("secret", "key")]
-    assert rebuild_plan.losses(survey(w=replace(BLANK, objects=objects))) == ["secret key", "service mine_db"]
+    assert rebuild_plan.losses(survey(a=replace(BLANK, objects=objects))) == ["secret key", "service mine_db"]
 
 
 def test_a_stacks_missing_volume_is_named():
@@ -272,10 +273,7 @@ def test_the_facts_need_no_docker(tmp_path, monkeypatch):
     write(tmp_path, f"{layout.APP_DATA}/wiki/file", "")
     (tmp_path / layout.APP_DATA.lstrip("/") / "empty").mkdir()
     write(tmp_path, "/mnt/docker/volumes/shop_db/_data/file", "")
-    labels = {"com.docker.swarm.service.name": "mine"}
-    task = {"Managed": True, "Config": {"Labels": labels}, "SecretReferences": [{"SecretName": "key"}]}
-    for name, text in {"task": json.dumps(task), "plain": '{"Managed": false}', "damaged": "\0\0"}.items():
-        write(tmp_path, f"/mnt/docker/containers/{name}/config.v2.json", text)
+    swarm_objects.save(f"{tmp_path}/mnt/docker", [SwarmObject("service", "mine"), SwarmObject("secret", "key")])
     facts = on_node.read_rebuild_facts(Board(str(tmp_path)))
     assert (facts.folders, facts.volumes, facts.live_epochs) == (["wiki"], ["shop_db"], {"diary": 12})
     assert facts.objects == [SwarmObject("service", "mine"), SwarmObject("secret", "key")]

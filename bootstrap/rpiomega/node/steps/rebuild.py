@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import contextlib
 import json
 import os
 import shutil
@@ -14,9 +13,10 @@ from typing import Any, Optional
 from omega.apps.node import replicas, runtime, supervisor
 from omega.apps.node.placement import NodeDetails
 from omega.apps.records import record_store
-from omega.core import consul_agent, dockerd, files, layout, local_api, routes, service_data
+from omega.core import consul_agent, dockerd, files, layout, local_api, service_data, swarm_objects
 from omega.core.errors import Failure
 from omega.core.schema import Name
+from omega.core.swarm_objects import SwarmObject
 from omega.replication import memory, records
 from omega.replication.protocol import Record
 from omega.replication.transfer import TransferState
@@ -29,15 +29,6 @@ DOCKER_HINT = "see `journalctl -u docker` on the node"
 
 
 @dataclass(frozen=True)
-class SwarmObject:
-    """A service, secret, config, network or node label. `stack`: the name of its stack, if it has one."""
-
-    kind: Name
-    name: str
-    stack: str = ""
-
-
-@dataclass(frozen=True)
 class RebuildFacts:
     """The result of `read_rebuild_facts`.
 
@@ -47,7 +38,7 @@ class RebuildFacts:
     :param volumes: the names of its Docker volumes
     :param records: the newest record of each replicated app that it remembers
     :param live_epochs: {replicated app: the epoch of its writable data on this node}
-    :param objects: those of the swarm if `nodes` is known; otherwise those that this node's tasks have used
+    :param objects: those of the swarm if `nodes` is known; otherwise those that this manager has last saved
     :param nodes: the swarm's nodes by NodeID; None unless this is a manager with a leader
     """
 
@@ -65,6 +56,10 @@ def read_rebuild_facts(board: Board) -> RebuildFacts:
     """Return which data this node has, and what it knows of the old swarm."""
     root = _data_root(board)
     nodes, _ = api.docker(board, "/nodes")
+    if nodes:
+        objects = swarm_objects.collect(lambda kind: api.docker(board, f"/{kind}")[0] or [])
+    else:
+        objects = swarm_objects.load(board.path(root))
     folders = [path for path in board.glob(f"{layout.APP_DATA}/*/") if service_data.has_content(board.path(path))]
     return RebuildFacts(
         now=time.time(),
@@ -73,7 +68,7 @@ def read_rebuild_facts(board: Board) -> RebuildFacts:
         volumes=[path.split("/")[-2] for path in board.glob(f"{root}/volumes/*/_data")],
         records=_remembered_records(),
         live_epochs={app: int(replicas.live_volume(app).rpartition("-")[2]) for app in replicas.primaries()},
-        objects=_swarm_objects(board, nodes) if nodes else _objects_of_tasks(board),
+        objects=objects,
         nodes={node["ID"]: NodeDetails.from_api(node) for node in nodes} if nodes else None,
     )
 
@@ -88,53 +83,6 @@ def _remembered_records() -> dict[str, Record]:
 def _data_root(board: Board) -> str:
     settings = json.loads(board.read(layout.DOCKER_CONFIG) or "{}")
     return str(settings.get("data-root") or layout.DEFAULT_DOCKER_ROOT)
-
-
-def _swarm_objects(board: Board, nodes: list[dict[str, Any]]) -> list[SwarmObject]:
-    found = []
-    for kind in ("service", "secret", "config"):
-        for item in api.docker(board, f"/{kind}s")[0] or []:
-            found.append(SwarmObject(kind, item["Spec"]["Name"], _stack_of(item["Spec"])))
-    for network in api.docker(board, "/networks")[0] or []:
-        is_own = network["Name"] == routes.APPS_NETWORK or network["Name"].startswith(routes.STACK_NETWORK_PREFIX)
-        if network["Scope"] == "swarm" and not (network["Ingress"] or is_own):
-            found.append(SwarmObject("network", network["Name"], _stack_of(network)))
-    for node in nodes:
-        labels = node["Spec"].get("Labels") or {}
-        of_site_file = labels.get("rpiomega.given", "").split()  # omega.swarm.nodes.labels.GIVEN
-        hostname = (node.get("Description") or {}).get("Hostname") or node["ID"]
-        for key, value in labels.items():
-            if not (key.startswith("rpiomega.") or key in of_site_file):
-                found.append(SwarmObject("label", f"{key}={value} of {hostname}"))
-    return found
-
-
-def _objects_of_tasks(board: Board) -> list[SwarmObject]:
-    found = []
-    for container in _task_containers(board):
-        stack = _stack_of(container["Config"])
-        found.append(SwarmObject("service", container["Config"]["Labels"][dockerd.SERVICE_NAME], stack))
-        for kind in ("Secret", "Config"):
-            for reference in container.get(f"{kind}References") or []:
-                name = reference[f"{kind}Name"]
-                # `docker stack deploy` prefixes the names of those that it creates.
-                found.append(SwarmObject(kind.lower(), name, stack if name.startswith(f"{stack}_") else ""))
-    return list(dict.fromkeys(found))
-
-
-def _stack_of(spec: dict[str, Any]) -> str:
-    return str((spec.get("Labels") or {}).get(dockerd.STACK_NAME, ""))
-
-
-def _task_containers(board: Board) -> list[dict[str, Any]]:
-    """Return the containers of the swarm's tasks, as dockerd saves them (moby, container/container.go: toDisk)."""
-    found = []
-    for path in board.glob(f"{_data_root(board)}/containers/*/config.v2.json"):
-        with contextlib.suppress(ValueError):  # the same power cut may have damaged it
-            container = json.loads(board.read(path) or "")
-            if container.get("Managed"):
-                found.append(container)
-    return found
 
 
 def export_consul_keys(board: Board) -> bool:
@@ -159,8 +107,6 @@ def set_state_aside(board: Board) -> str:
     os.makedirs(board.path(layout.KEPT_STATE), 0o700, exist_ok=True)
     kept = files.free_name(f"{layout.KEPT_STATE}/{time.strftime('%Y%m%dT%H%M%S')}", exists=board.exists)
     os.mkdir(board.path(kept), 0o700)
-    tasks = _task_containers(board)
-    files.write(board.path(f"{kept}/tasks.json"), json.dumps(tasks, indent=2), 0o600)
 
     try:
         _systemctl(board, "stop", "docker.socket", "docker.service")
@@ -169,9 +115,12 @@ def set_state_aside(board: Board) -> str:
         board.shell.run(["systemctl", "reset-failed", "docker.socket", "docker.service"], finish=True)
         _systemctl(board, "start", "docker.service")
 
+    # A power cut leaves the containers of tasks, and only their swarm would remove them.
+    for container in runtime.containers(dockerd.SERVICE_NAME):
+        if container["State"] != "running":
+            runtime.engine("DELETE", f"/containers/{container['Id']}")
     # Before its data is moved: Docker would restart the agent, which would fetch the old state from another server.
-    for container in [consul_agent.CONTAINER, *(task["ID"] for task in tasks)]:
-        runtime.engine("DELETE", f"/containers/{container}?force=true")
+    runtime.engine("DELETE", f"/containers/{consul_agent.CONTAINER}?force=true")
     consul_data = f"{root}/volumes/{consul_agent.VOLUME}/_data"
     _move(board, consul_data, f"{kept}/consul")
     runtime.engine("DELETE", f"/volumes/{consul_agent.VOLUME}")
