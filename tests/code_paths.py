@@ -81,6 +81,7 @@ LONG_FILES = {
         "_utils/omega/apps/node/data_phases.py",
         "_utils/omega/apps/node/departure.py",
         "_utils/omega/apps/node/requirements.py",
+        "_utils/omega/apps/node/ports.py",
         "_utils/omega/apps/node/startup.py",
         "_utils/omega/apps/node/supervisor.py",
         "_utils/omega/apps/node/web_ports.py",

@@ -55,6 +55,19 @@ class WebPort:
 
 
 @dataclass(frozen=True)
+class Port:
+    """A port in the container of a service. `is_dns`: it must also answer a query."""
+
+    service: str
+    number: int
+    protocol: str = "tcp"
+    is_dns: bool = False
+
+    def __str__(self) -> str:
+        return f"{self.number}/{self.protocol}"
+
+
+@dataclass(frozen=True)
 class AppVersion:
     """
     A version of an app.

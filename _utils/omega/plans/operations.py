@@ -46,7 +46,7 @@ class Release(Operation):
     :param deployed: the record whose supervisor is in the swarm; None if the app has no supervisor
     :param fallback: the record to return to if the version does not work
     :param outcome: what the user reads after a success, such as "was updated"
-    :param checkpoint: like `trees`, `source`, `unattended` and `may_retry`, as in `release.ReleaseOptions`
+    :param checkpoint: like `trees`, `source`, `unattended`, `may_retry` and `is_rollback`, as in `ReleaseOptions`
     :param has_upload: an `Upload` has sent files to install
     :param started: the `time.monotonic` at which the command began, to print its duration
     :ivar attempt: the `HistoryEntry.time` of its `Attempt`
@@ -64,6 +64,7 @@ class Release(Operation):
     has_upload: bool = False
     started: float | None = None
     may_retry: bool = False
+    is_rollback: bool = False
     name_search: NameSearch | None = None
     attempt: float = field(default=0.0, init=False)
     urls: endpoints.Endpoints = field(default_factory=endpoints.Endpoints, init=False)
@@ -159,6 +160,7 @@ class Release(Operation):
             unattended=self.unattended,
             has_upload=self.has_upload,
             may_retry=self.may_retry,
+            is_rollback=self.is_rollback,
         )
 
     def _update_standby(self, cluster: Cluster) -> None:

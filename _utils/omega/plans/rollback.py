@@ -207,7 +207,7 @@ def plan_rollback(facts: RollbackFacts, request: RollbackRequest) -> Plan:
     """Return the plan of a rollback."""
     plan = Plan([*facts.questions], notes=list(_notes(facts)), interrupt_hint=RELEASE_INTERRUPTED)
     source = facts.checkpoint.id if facts.checkpoint else ""
-    release = Release(facts.target, facts.current, facts.current, "was rolled back", source=source)
+    release = Release(facts.target, facts.current, facts.current, "was rolled back", source=source, is_rollback=True)
     add_data(plan, release, facts.proposal, request.with_backup)
     if facts.checkpoint:
         plan.notes.append(describe_fate(release, facts.checkpoint.created))

@@ -108,6 +108,49 @@ def test_the_web_port_of_a_service_on_the_host_network_is_found(app):
     assert app.host.run(f"cd {app_site.PROGRAMS}; python3 - {app.name}", FIND_WEB_PORTS) == "http 8123"
 
 
+# The image's RELEASE names the fault: "no-tcp", "no-udp", or "mute", which reads queries and never answers.
+PORT_SERVER = """
+import os, socket
+release = os.environ["RELEASE"]
+chosen_by_the_kernel = socket.create_server(("", 0))
+broker = socket.create_server(("127.0.0.1" if release == "no-tcp" else "", 1883))
+resolver = socket.socket(type=socket.SOCK_DGRAM)
+resolver.bind(("", 0 if release == "no-udp" else 53))
+open("/dev/shm/ready", "w").close()
+while True:
+    query, client = resolver.recvfrom(512)
+    if release != "mute":
+        resolver.sendto(query, client)
+"""
+
+
+@pytest.mark.parametrize(
+    ("network", "release", "port"),
+    [
+        ("bridge", "no-tcp", "1883/tcp"),
+        pytest.param("bridge", "no-udp", "53/udp", marks=pytest.mark.long),
+        pytest.param("bridge", "mute", "53/udp", marks=pytest.mark.long),
+        pytest.param("host", "no-tcp", "1883/tcp", marks=pytest.mark.long),
+        pytest.param("host", "no-udp", "53/udp", marks=pytest.mark.long),
+    ],
+)
+def test_a_healthy_release_that_lacks_a_port_is_rolled_back(app, network, release, port):
+    app.main.update(command=["/usr/bin/python3", "-Sc", PORT_SERVER], stop_signal="SIGKILL", network_mode=network)
+    app.main["volumes"].append("/usr:/usr:ro")
+    if network == "bridge":
+        app.main["ports"] = ["1883:1883", "53:53/udp"]
+    app.deploy()
+    app.publish("b")
+    app.deploy("--pull")
+    app.publish(release)
+    assert port in app.deploy("--pull", "--timeout=12", code=1).stderr
+    assert app.running() == "1 b"
+    if network == "host":  # the owner accepts it
+        app.command("stop")
+        app.deploy("--pull")
+        assert app.running() == f"1 {release}"
+
+
 @pytest.mark.long
 def test_a_service_may_crash_until_its_database_is_ready(app):
     crash = "for n in 1 2 3; do [ -e /data/$n ] || { : > /data/$n; exit 1; }; done"

@@ -542,7 +542,7 @@ def test_a_first_version_with_a_dependency_that_is_still_unhealthy_counts_as_slo
     ],
 )
 def test_a_service_without_a_sign_of_life_must_run_for_a_while(node, protocol, age, details, open_ports, is_ready):
-    version = version_of(service={"ports": [{"protocol": protocol}]})
+    version = version_of(service={"ports": [{"target": 80, "protocol": protocol}]})
     activate(version)
     started = datetime.fromtimestamp(time.time() - age, timezone.utc).strftime("%Y-%m-%dT%H:%M:%SZ")
     node.containers["web"]["details"].update(details, StartedAt=started)

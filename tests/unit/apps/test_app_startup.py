@@ -1,14 +1,15 @@
 """When a new version has failed, and when it is left running. Hours pass on a simulated clock."""
 
 import fcntl
+import math
 import os
 import subprocess
 import time
 
 import pytest
-from simulated_docker import SimulatedNode, version_of
+from simulated_docker import STATUS, SimulatedNode, version_of
 
-from omega.apps.node import activity, control, journal, logs, recovery, release
+from omega.apps.node import activity, control, journal, logs, recovery, release, sockets
 from omega.apps.node.activity import ContainerUsage
 from omega.apps.node.release import Activation, ReleaseOptions
 from omega.apps.node.runtime import App
@@ -53,10 +54,9 @@ def node(tmp_path, monkeypatch):
     return node
 
 
-def update(node, image, unattended=False, sleep=None, **fields):
-    request = rpc.Request.of(
-        release.activate, version_of(image, **fields), ReleaseOptions(TIMEOUT, unattended=unattended)
-    )
+def update(node, image, unattended=False, sleep=None, is_rollback=False, **fields):
+    options = ReleaseOptions(TIMEOUT, unattended=unattended, is_rollback=is_rollback)
+    request = rpc.Request.of(release.activate, version_of(image, **fields), options)
     return Activation(**rpc.execute(request, job.Caller(sleep=sleep or time.sleep, show_log=node.shown.append)))
 
 
@@ -121,6 +121,71 @@ def test_a_page_that_has_worked_must_work_again(node, monkeypatch, status, behav
     update(node, "old", **fields)
     assert update(node, "new", **fields).error
     assert node.running == {"db", running}
+
+
+@pytest.fixture
+def broker(node, monkeypatch):
+    """The fields of a version that publishes a port. The image "new" opens it only at `node.opens_at`."""
+    add_container = node.add_container
+    node.opens_at = math.inf
+    node.details = {"Pid": 1}
+
+    def add_process(name, **fields):
+        add_container(name, **fields)
+        node.containers[name]["details"] |= node.details
+
+    def ports(pid, protocol):
+        return [1883] if "old" in node.running or node.now >= node.opens_at else []
+
+    monkeypatch.setattr(node, "add_container", add_process)
+    monkeypatch.setattr(sockets, "namespace_ports", ports)
+    fields = {"service": {"ports": [{"published": "1883", "target": 1883}]}}
+    update(node, "old", **fields)
+    return fields
+
+
+@pytest.mark.parametrize("unattended", [False, True])
+@pytest.mark.parametrize(
+    ("details", "behaviour", "running"),
+    [
+        ({}, "nothing", "old"),
+        ({}, "logs progress", "new"),
+        ({"Health": {}}, "logs progress", "old"),
+        ({"Health": {}}, "computes", "new"),
+        ({"Health": {}}, "writes", "new"),
+    ],
+)
+def test_a_port_must_open_again_unless_the_version_is_at_work(node, broker, unattended, details, behaviour, running):
+    node.details |= details
+    node.behaviour = behaviour
+    node.opens_at = MIGRATION
+    error = update(node, "new", unattended, **broker).error
+    assert node.running == {"db", running}
+    assert node.now >= TIMEOUT
+    assert ("1883/tcp" in error) != (unattended and running == "new")
+
+
+def test_a_port_may_open_a_while_after_a_long_start(node, broker, monkeypatch):
+    monkeypatch.setitem(STATUS, "new", STATUS["slow"])
+    node.details["Health"] = {}
+    node.behaviour = "logs progress"
+    node.ready_at = MIGRATION
+    node.opens_at = MIGRATION + 120
+    assert not update(node, "new", unattended=True, **broker).error
+
+
+@pytest.mark.parametrize(("opens_at", "running"), [(120, "new"), (math.inf, "old")])
+def test_after_a_power_cut_the_journal_has_the_ports(node, broker, opens_at, running):
+    node.opens_at = opens_at
+    update(node, "new", sleep=cancel, **broker)
+    del node.containers["web"]
+    recovery.attempt("shop")
+    assert node.running == {"db", running}
+    assert not journal.phase("shop")
+
+
+def test_the_owner_may_return_to_a_version_without_the_port(node, broker):
+    assert not update(node, "new", is_rollback=True, **broker).error
 
 
 @pytest.mark.parametrize(("unattended", "running"), [(False, "slow"), (True, "old")])

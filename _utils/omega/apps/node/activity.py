@@ -17,6 +17,7 @@ from pathlib import Path
 PROC = Path("/proc")
 SUSTAINED_IO = 50_000  # bytes per second
 MIN_LOAD = 0.05  # of one core
+HIGH_LOAD = 0.5  # more than an app needs for its daily work
 _TIMESTAMP = re.compile(r"\d+[-/:]\d+[-/:]\d+([.,]\d+)?|\d{10,}(\.\d+)?")
 _NO_PROGRESS = re.compile(r"(?i)error|fatal|fail|refused|retry|waiting|\b(GET|HEAD|POST|PUT)\b")
 
@@ -67,11 +68,17 @@ class Activity:
         self._sampled_at = time.monotonic()
         self._sustained_at = self._sampled_at
         self._active_at = self._sampled_at
+        self._busy_at = self._sampled_at
 
     @property
     def idle_time(self) -> float:
         """The seconds between the last sign of work and the last sample."""
         return self._sampled_at - self._active_at
+
+    @property
+    def quiet_time(self) -> float:
+        """Like `idle_time`, but only sustained I/O and a high load count."""
+        return self._sampled_at - self._busy_at
 
     def add_sample(self, usage: ContainerUsage, lines: list[str]) -> None:
         """Account for the current usage, and for the lines that the app has logged since the last sample."""
@@ -86,6 +93,8 @@ class Activity:
         shows_work = io > 0 or cpu > MIN_LOAD * elapsed or not messages <= self._messages
         if shows_work and now - self._sustained_at <= self._wait_policy:
             self._active_at = now
+            if self._sustained_at == now or cpu > HIGH_LOAD * elapsed:
+                self._busy_at = now
 
         self._usage = usage
         self._messages |= messages

@@ -22,7 +22,7 @@ from dataclasses import asdict, dataclass, field, replace
 from typing import Optional
 
 from omega.apps.node.checkpoints.model import Checkpoint
-from omega.apps.version import AppVersion, WebPort
+from omega.apps.version import AppVersion, Port, WebPort
 from omega.core import files, layout, schema
 from omega.core.errors import Failure
 from omega.core.schema import Name
@@ -48,7 +48,8 @@ class ReleaseJournal:
 
     :param timeout: as in `release.ReleaseOptions`, like `unattended`
     :param stopped: the services that the owner had stopped
-    :param pages: the ports at which the previous version answered, so that the new one must
+    :param pages: the ports at which the previous version answered HTTP, so that the new one must
+    :param ports: the same for any protocol; see `omega.apps.node.ports`
     :param checkpoint: the data of the previous version
     :param source: the data that ARRIVING brings; None if the app leaves this node
     :param failed: where KEEPING sets the data aside
@@ -65,6 +66,7 @@ class ReleaseJournal:
     unattended: bool = False
     stopped: list[str] = field(default_factory=list)
     pages: list[WebPort] = field(default_factory=list)
+    ports: list[Port] = field(default_factory=list)
     checkpoint: Optional[Checkpoint] = None
     source: Optional[Checkpoint] = None
     failed: Optional[Checkpoint] = None

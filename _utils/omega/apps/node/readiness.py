@@ -1,9 +1,10 @@
-"""Decides whether the services of an app are ready: healthy, listening on their routes' ports, and answering."""
+"""Decides whether the services of an app are ready: healthy, listening on their ports, and answering."""
 
 from __future__ import annotations
 
 import contextlib
 import enum
+import functools
 import http.client
 import math
 import socket
@@ -13,9 +14,10 @@ from typing import Any
 
 from omega.apps.naming import SERVICE_LABEL
 from omega.apps.node.images.images import tcp_ports
+from omega.apps.node.ports import Listeners
 from omega.apps.node.runtime import App, engine
 from omega.apps.state import DOWN, FINISHED, RESTARTING, RUNNING, STOPPED, UNHEALTHY
-from omega.apps.version import AppVersion, Forward, WebPort
+from omega.apps.version import AppVersion, Forward, Port, WebPort
 from omega.core import rfc3339, urls
 from omega.core.errors import Failure
 from omega.core.polling import NotYet
@@ -38,8 +40,9 @@ class Symptom(enum.IntEnum):
     """What a service that is not ready shows, the most harmless first."""
 
     STARTING = 1
-    UNWELL = 2  # it fails its health check, or answers with a status such as 503, as many do while they migrate
-    BROKEN = 3  # it has crashed, or answers with status 500
+    UNWELL = 2  # it fails its health check, lacks a port, or answers with a status such as 503, as in a migration
+    INCOMPLETE = 3  # it lacks a port, although its health check or its page says that it has started
+    BROKEN = 4  # it has crashed, or answers with status 500
 
 
 class NotReady(NotYet):
@@ -80,22 +83,40 @@ def _web_targets(version: AppVersion) -> list[Forward]:
 
 def _request(version: AppVersion, page: WebPort, containers: dict[str, Any]) -> urls.Answer:
     """Ask the container itself: after a power cut, the app's routes work only once it is ready."""
-    network_owner, network = version.endpoint(page.service)
-    if network_owner in containers and (address := address_of(containers[network_owner], network)):
+    if address := _service_address(version, containers, page.service):
         with contextlib.suppress(OSError, http.client.HTTPException):
             return urls.request(f"{page.scheme}://{address}:{page.port}")
     return urls.Answer(False, NO_ANSWER)
 
 
-class Readiness:
-    """Decides whether the services `names` are ready, and `pages` answer without a server error."""
+def _service_address(version: AppVersion, containers: dict[str, Any], service: str) -> str:
+    network_owner, network = version.endpoint(service)
+    return address_of(containers[network_owner], network) if network_owner in containers else ""
 
-    def __init__(self, app: App, version: AppVersion, names: Collection[str], pages: Sequence[WebPort] = ()) -> None:
+
+def listeners_of(version: AppVersion, containers: dict[str, Any]) -> Listeners:
+    """Return the present sockets of a version. `containers`: the result of `inspect_containers`."""
+    return Listeners(version, containers, functools.partial(_service_address, version, containers))
+
+
+class Readiness:
+    """Decides whether the services `names` are ready, `pages` answer without a server error, and `ports` are open."""
+
+    def __init__(
+        self,
+        app: App,
+        version: AppVersion,
+        names: Collection[str],
+        pages: Sequence[WebPort] = (),
+        ports: Sequence[Port] = (),
+    ) -> None:
         self._app = app
         self._version = version
         self._names = names
         self._pages = pages
+        self._ports = ports
         self._answers: dict[WebPort, urls.Answer] = {}
+        self._silent: list[Port] = []  # those that have not answered the last DNS query
         self._requested_at = -math.inf
         self._initial_restarts: dict[str, int] = {}  # by container ID
         self._others_starting = -math.inf  # when a service that does not restart was last seen starting
@@ -104,6 +125,8 @@ class Readiness:
         """Return True if all are ready. Raise NotReady, or Failure if a service has failed for good."""
         states = self._app.service_states(self._version)
         containers = inspect_containers(self._app)
+        listeners = listeners_of(self._version, containers)
+        closed = [port for port in self._ports if not listeners.has(port)]
         problems = {}
         crashing = []
         for container in containers.values():
@@ -113,7 +136,7 @@ class Readiness:
             if states[name].state == DOWN:
                 raise Failure(f"service {name} has ended: {states[name].error}")
             restarts = self._count_restarts(container)
-            problem = states[name].error or self._problem(name, states[name].state, container, containers)
+            problem = states[name].error or self._problem(name, states[name].state, container, containers, closed)
             if not problem:
                 continue
             problems[name] = problem
@@ -126,16 +149,32 @@ class Readiness:
             cause = states[crashing[0]].error or "it exits soon after each start"
             raise Failure(f"service {crashing[0]} keeps restarting: {cause}")
         if problems:
-            symptoms = {UNHEALTHY: Symptom.UNWELL, RESTARTING: Symptom.BROKEN}
-            symptom = min(symptoms.get(states[name].state, Symptom.STARTING) for name in problems)
+            symptom = min(_symptom(name, states[name].state, closed) for name in problems)
             raise NotReady("; ".join(f"{name}: {problem}" for name, problem in sorted(problems.items())), symptom)
-        self._probe_pages(containers)
+        self._send_requests(containers, listeners)
+        self._require_pages()
+        self._require_ports(closed or self._silent, containers)
         return True
 
-    def _probe_pages(self, containers: dict[str, Any]) -> None:
-        if time.monotonic() - self._requested_at >= REQUEST_INTERVAL:
-            self._answers = {page: _request(self._version, page, containers) for page in self._pages}
-            self._requested_at = time.monotonic()
+    def _send_requests(self, containers: dict[str, Any], listeners: Listeners) -> None:
+        if time.monotonic() - self._requested_at < REQUEST_INTERVAL:
+            return
+        self._answers = {page: _request(self._version, page, containers) for page in self._pages}
+        self._silent = [port for port in self._ports if port.is_dns and not listeners.answers_dns(port)]
+        self._requested_at = time.monotonic()
+
+    def _require_ports(self, missing: list[Port], containers: dict[str, Any]) -> None:
+        if not missing:
+            return
+        started = {page.service for page in self._pages}
+        for container in containers.values():
+            if "Health" in container["State"]:
+                started.add(container["Config"]["Labels"][SERVICE_LABEL])
+        has_started = all(port.service in started for port in missing)
+        status = f"{missing[0].service}: {_describe_closed(missing[0])}"
+        raise NotReady(status, Symptom.INCOMPLETE if has_started else Symptom.UNWELL)
+
+    def _require_pages(self) -> None:
         symptoms = {NO_ANSWER: Symptom.STARTING, "status 500": Symptom.BROKEN}
         for page, answer in self._answers.items():
             if not answer.ok:
@@ -147,7 +186,9 @@ class Readiness:
         initial = self._initial_restarts.setdefault(container["Id"], container["RestartCount"])
         return container["RestartCount"] - initial
 
-    def _problem(self, name: str, state: str, container: dict[str, Any], containers: dict[str, Any]) -> str:
+    def _problem(
+        self, name: str, state: str, container: dict[str, Any], containers: dict[str, Any], closed: list[Port]
+    ) -> str:
         # Docker counts a container that waits for its restart as running.
         if state != RUNNING or not container["State"]["Running"] or container["State"]["Restarting"]:
             return "starting"
@@ -159,6 +200,10 @@ class Readiness:
                 return f"does not listen on port {port}"
         if "Health" in container["State"]:
             return ""
+        # Before the connections below, which a broker logs, and which would then look like its work.
+        lacking = [port for port in closed if port.service == name]
+        if lacking and not any(page.service == name for page in self._pages):
+            return _describe_closed(lacking[0])
 
         exposed = tcp_ports(container["Config"]) if address else []
         if not routed and not any(_accepts(address, port) for port in exposed):
@@ -174,6 +219,17 @@ class Readiness:
         ports = self._version.services[name].get("ports", [])
         publishes_tcp = any(port.get("protocol") != "udp" for port in ports)
         return SETTLE_TIME_WITH_PORTS if publishes_tcp else SETTLE_TIME
+
+
+def _symptom(service: str, state: str, closed: list[Port]) -> Symptom:
+    if state == RESTARTING:
+        return Symptom.BROKEN
+    lacks_port = state == RUNNING and any(port.service == service for port in closed)
+    return Symptom.UNWELL if state == UNHEALTHY or lacks_port else Symptom.STARTING
+
+
+def _describe_closed(port: Port) -> str:
+    return f"no answer on port {port}, where the previous version answered; see `rpiomega help updates ports`"
 
 
 def inspect_containers(app: App) -> dict[str, Any]:

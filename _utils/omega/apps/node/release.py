@@ -16,7 +16,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from omega.apps import naming
-from omega.apps.node import data_phases, journal, logs, readiness, storage
+from omega.apps.node import data_phases, journal, logs, ports, readiness, storage
 from omega.apps.node.checkpoints import scope, store
 from omega.apps.node.checkpoints.model import ASIDE, INCOMING, POOL, RESTORE, ROLLBACK, UPDATE, Checkpoint, Kind
 from omega.apps.node.images import images
@@ -48,6 +48,7 @@ class ReleaseOptions:
     :param has_upload: the caller has uploaded files. Otherwise any upload is that of an interrupted deployment
     :param may_retry: without a checkpoint, count this as the first version if the previous one has never been ready
     :param is_first: count it so in any case, as after `receive`
+    :param is_rollback: it is an earlier version, which may lack a port of the present one
     """
 
     timeout: float
@@ -59,6 +60,7 @@ class ReleaseOptions:
     has_upload: bool = False
     may_retry: bool = False
     is_first: bool = False
+    is_rollback: bool = False
 
 
 @dataclass(frozen=True)
@@ -131,6 +133,9 @@ def _replace(app: App, previous: AppVersion, version: AppVersion, options: Relea
         entry = ReleaseJournal(
             SAVING, previous, version, options.timeout, options.unattended, stopped, pages, release=options.release
         )
+        if not source and not options.is_rollback:  # earlier data may have other settings
+            listeners = readiness.listeners_of(previous, readiness.inspect_containers(app))
+            entry = replace(entry, ports=ports.required(previous, version, listeners))
         _begin(app, entry, options.trees)
     except (Failure, OSError, Cancelled) as error:
         return Activation(_cause(error), is_active=False, has_run=False, outcome="nothing was changed")
@@ -198,7 +203,7 @@ def _start(app: App, entry: ReleaseJournal, wait_policy: WaitPolicy) -> Activati
     version = entry.version
     result = Activation(stopped=entry.stopped, checkpoint=entry.checkpoint.id if entry.checkpoint else "")
     try:
-        Startup(app, version, wait_policy, pages=entry.pages).run()
+        Startup(app, version, wait_policy, pages=entry.pages, ports=entry.ports).run()
     except (StillStarting, Cancelled) as error:
         if wait_policy.while_working and isinstance(error, StillStarting):
             journal.close(app.name)

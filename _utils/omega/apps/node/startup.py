@@ -16,7 +16,7 @@ from omega.apps.node import activity, logs, readiness
 from omega.apps.node.readiness import NotReady, Readiness, Symptom
 from omega.apps.node.runtime import App, AppError
 from omega.apps.state import DOWN
-from omega.apps.version import AppVersion, WebPort
+from omega.apps.version import AppVersion, Port, WebPort
 from omega.core import job
 from omega.core.errors import Failure
 from omega.core.timer import Timer
@@ -54,7 +54,7 @@ class Startup:
     One start of a version. The methods raise StillStarting, or another Failure if the version has failed.
 
     :param only: as for `App.start`
-    :param pages: as for `Readiness`
+    :param pages: as for `Readiness`, like `ports`
     """
 
     def __init__(
@@ -64,6 +64,7 @@ class Startup:
         wait_policy: WaitPolicy,
         only: Collection[str] = (),
         pages: Sequence[WebPort] = (),
+        ports: Sequence[Port] = (),
     ) -> None:
         self._callers_sleep = app.sleep
         self._app = App(app.name, self._sleep)  # so the app is watched while Compose waits for a job too
@@ -71,12 +72,15 @@ class Startup:
         self._wait_policy = wait_policy
         self._only = only
         self._pages = pages
+        self._ports = ports
         self._hung_after = max(wait_policy.timeout, MIN_IDLE_TIME)
         self._activity = activity.Activity(WEAK_SIGNS * self._hung_after)
         self._total = Timer()
         self._next_sample = SAMPLE_INTERVAL
         self._logged_until = time.time()
         self._status = "a job or a dependency has not finished"
+        self._symptom = Symptom.STARTING
+        self._symptom_since = 0.0  # on `_total`
 
     def run(self) -> None:
         """Call `start` and `wait`."""
@@ -101,7 +105,8 @@ class Startup:
 
     def wait(self) -> None:
         """Wait until the services are ready."""
-        self._wait_for(Readiness(self._app, self._version, self._only or self._version.services, self._pages), Timer())
+        names = self._only or self._version.services
+        self._wait_for(Readiness(self._app, self._version, names, self._pages, self._ports), Timer())
 
     def _wait_for(self, services: Readiness, timer: Timer) -> None:
         def probe() -> bool:
@@ -109,8 +114,11 @@ class Startup:
                 return services.probe()
             except NotReady as problem:
                 self._status = str(problem)
+                if problem.symptom != self._symptom:
+                    self._symptom = problem.symptom
+                    self._symptom_since = self._total.elapsed()
                 if self._is_overdue(timer):
-                    self._decide(problem.symptom)
+                    self._decide()
                 raise
 
         self._app.wait(self._app.name, probe, math.inf)
@@ -121,13 +129,21 @@ class Startup:
     def _is_past_start_period(self) -> bool:
         return self._total.elapsed() >= readiness.start_period(self._app)
 
-    def _decide(self, symptom: Symptom) -> None:
+    def _decide(self) -> None:
         """After the timeout: raise, unless the wait goes on."""
-        is_idle = self._activity.idle_time >= max(self._wait_policy.timeout / 2, UNWELL_IDLE_TIME)
-        if symptom == Symptom.BROKEN or (symptom == Symptom.UNWELL and is_idle):
+        if self._has_failed():
             raise Failure(self._describe())
         if not self._wait_policy.while_working:
             raise StillStarting(self._describe())
+
+    def _has_failed(self) -> bool:
+        """Return whether the last symptom is evidence, once the timeout has passed."""
+        half = self._wait_policy.timeout / 2
+        if self._symptom == Symptom.UNWELL:
+            return self._activity.idle_time >= max(half, UNWELL_IDLE_TIME)
+        if self._symptom == Symptom.INCOMPLETE:  # an app that serves is never idle
+            return min(self._total.elapsed() - self._symptom_since, self._activity.quiet_time) >= half
+        return self._symptom == Symptom.BROKEN
 
     def _sleep(self, seconds: float) -> None:
         self._callers_sleep(seconds)
@@ -139,7 +155,9 @@ class Startup:
             return
         if self._activity.idle_time >= self._hung_after:
             cause = f"{self._describe()}, and it has done no work for {self._activity.idle_time:.0f} s"
-            raise Failure(cause) if self._wait_policy.fails_if_hung else StillStarting(cause)
+            if self._wait_policy.fails_if_hung or self._has_failed():
+                raise Failure(cause)
+            raise StillStarting(cause)
         if self._total.elapsed() > MAX_WAIT:
             raise StillStarting(self._describe())
 
