@@ -206,14 +206,19 @@ class ReplicatedVolume:
         aside.move(folder, checkpoint.place_of(folder))
         return checkpoint
 
+    def _is_copied(self, record: Record) -> bool:
+        """Return whether the new primary has started from all of this node's data."""
+        return bool(record.base) and self.pool.is_current(record.base) and not self.pool.nested()
+
     def _retire(self, record: Record) -> None:
         """Remove the app from a former primary. Delete its data only if the new primary has started from all of it."""
         self.fence()
         fence.fence(self.app.name, kill_supervisor=True)  # its mount would keep the subvolume's space in use
-        self.app.remove(self.app.installed())
-        if record.base and self.pool.is_current(record.base) and not self.pool.nested():
-            self.pool.delete(os.path.basename(self.pool.live))
+        if self._is_copied(record):  # reported now, because the next step waits for a Docker that hangs
             self.unchanged_base = record.base
+        self.app.remove(self.app.installed())
+        if self._is_copied(record):
+            self.pool.delete(os.path.basename(self.pool.live))
         else:
             kept = self.pool.keep_live()
             log.warning("%s: the writes that were not copied are kept in %s", self.app.name, kept)

@@ -12,6 +12,7 @@ from simulated_managers import TIMING, Cluster, DirectoryPool
 from omega.apps import naming
 from omega.apps.node import journal, lease, replicas
 from omega.apps.node.replicas import AUTO, MANUAL, Loss, PoolState, ReplicaState
+from omega.apps.node.runtime import App, AppError
 from omega.core import events, layout
 from omega.monitoring import collector
 from omega.names import daemon as names
@@ -116,6 +117,25 @@ def test_nothing_is_missing_once_the_former_primary_returns_without_a_change(rep
     b.boot()
     cluster.run(TIMING.tick)
     assert b.state().failover_age and not b.state().loss
+
+
+@pytest.mark.parametrize("has_written", [False, True])
+def test_a_former_primary_tells_whether_it_has_later_writes_although_its_docker_hangs(
+    replicate, monkeypatch, has_written
+):
+    def hang(app, version):
+        raise AppError("silent", "Docker does not respond")
+
+    cluster, a, b, _ = replicate()
+    a.call("copy")
+    a.unreachable |= {"b", "c", "consul"}
+    if has_written:
+        a.write("unsent")
+    cluster.seconds_until(lambda: cluster.writer() is b)
+    monkeypatch.setattr(App, "remove", hang)
+    a.unreachable.clear()
+    cluster.run(4 * TIMING.tick)
+    assert bool(b.state().loss) == has_written
 
 
 @pytest.mark.parametrize("has_run_again", [False, True])
