@@ -68,6 +68,11 @@ def about_node(name: str) -> Iterator[None]:
         raise
 
 
+def is_silent(error: NodeError) -> bool:
+    """Return whether an error means that its node does not answer at all, unlike one that refuses the login."""
+    return isinstance(error, ClassifiedFailure) and error.kind in ("unreachable", "silent")
+
+
 def is_busy(error: NodeError) -> bool:
     """Return whether an error means that its node is up, but overloaded."""
     return isinstance(error, ClassifiedFailure) and error.kind == "busy"

@@ -82,6 +82,7 @@ alerts.rules:
     - context: {{ {
         'cluster': omega.cluster,
         'monitoring': monitoring,
+        'limits': omega.limits,
         'cloud_nodes': cloud_nodes,
         'backup_node': omega.backup.node,
       } | json }}

@@ -3,8 +3,7 @@
 {% import 'monitoring/package.jinja' as package with context %}
 {% set monitoring = omega.monitoring %}
 {% set has_backups = omega.backup.enabled %}
-{#- The limit of a drill is twice its interval, as in `rpiomega status`. #}
-{% set drill_days = {'weekly': 14, 'monthly': 62}.get(omega.backup.drill.every, 0) %}
+{% set drill_days = omega.limits.drill_days.get(omega.backup.drill.every, 0) %}
 
 include:
   - packages.dpkg
@@ -34,12 +33,6 @@ monitoring.collector.settings:
         {%- if omega.backup.node == grains['id'] %}
         backup_disk: {{ omega.backup.disk | json }}
         {%- endif %}
-        certificates:
-          consul: {{ omega.consul.config_dir }}/tls/cert.pem
-          consul-ca: {{ omega.consul.config_dir }}/tls/ca.pem
-          local: {{ omega.ingress.dynamic_dir }}/*.local.yml
-          local-ca: /etc/rpiomega/local-ca/cert.pem
-          acme: {{ omega.ingress.dynamic_dir }}/acme.yml
     - mode: '0644'
 
 monitoring.collector:
@@ -60,6 +53,7 @@ monitoring.exporter.unit:
         listen: {{ node.address }}:{{ monitoring.exporter_port }}
         scraper: {{ omega.nodes.get(monitoring.node, node).address }}
         text_dir: {{ monitoring.text_dir }}
+        limits: {{ omega.limits | json }}
     - mode: '0644'
 
 monitoring.exporter:

@@ -182,3 +182,19 @@ ranges:
       - 10.117.0.0/16
       - 10.118.0.0/16
     overlays: 10.127.0.0/16
+limits:
+  disk_free_ratio: 0.1
+  system_free_mb: 1000
+  free_inodes_percent: 5
+  ignored_file_systems: ^(autofs|ceph|cifs|fuse[.].*|iso9660|nfs4?|nsfs|smb3|squashfs)$
+  ignored_mount_points: ^/(dev|etc|proc|run|srv/rpiomega-pool|sys|tmp)($|/)|/(containers|overlay2|overlayfs|volumes)/
+  pool_used_ratio: 0.85
+  copy_age: 300.0
+  celsius: 80
+  certificate_days: 14
+  drill_days:
+    weekly: 14
+    monthly: 62
+  clock_offset_warning: 5
+  clock_offset_error: 60
+  clock_skew: 3600

@@ -10,7 +10,7 @@ from omega.core import rfc3339
 from rpiomega_lab import ingress, remote
 
 FORECAST = "back in about a minute"
-LOSS = re.compile(r"changes from .+? to .+? are missing")
+LOSS = re.compile(r"changes from .+? to .+? may be missing")
 
 
 class FailoverReports:

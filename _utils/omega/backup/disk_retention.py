@@ -11,13 +11,11 @@ import json
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
-from omega.core import files
+from omega.core import files, limits
 from omega.repository import catalog, restic
 from omega.repository.errors import ResticError
 from omega.repository.restic import Repository
 from omega.repository.snapshots import is_transferred, validated
-
-MAX_CLOCK_SKEW = 3600  # seconds
 
 
 @dataclass(frozen=True)
@@ -29,7 +27,7 @@ class SeenSnapshots:
 
     def is_plausible(self, snapshot: dict[str, Any], now: float) -> bool:
         """Return whether a snapshot was there at the last run, or is dated since."""
-        is_new = self.time - MAX_CLOCK_SKEW <= catalog.time_of(snapshot) <= now + MAX_CLOCK_SKEW
+        is_new = self.time - limits.CLOCK_SKEW <= catalog.time_of(snapshot) <= now + limits.CLOCK_SKEW
         return is_new or snapshot["id"] in self.ids
 
 

@@ -17,8 +17,8 @@ from typing import Any
 from omega.apps.node.checkpoints.model import LIFETIME
 from omega.backup import repositories
 from omega.backup.app_catalog import AppCatalog
-from omega.backup.disk_retention import MAX_CLOCK_SKEW, DiskRetention
-from omega.core import files
+from omega.backup.disk_retention import DiskRetention
+from omega.core import files, limits
 from omega.core.errors import Failure
 from omega.core.service_data import is_anonymous
 from omega.repository import catalog, restic
@@ -47,11 +47,11 @@ def plan(
     :param now: Unix time
     :param command: shell command prefix for this repository, used in hints
     :param moved: see `expired_groups`
-    :raises ResticError: future: a snapshot is more than MAX_CLOCK_SKEW ahead of `now`
+    :raises ResticError: future: a snapshot is more than limits.CLOCK_SKEW ahead of `now`
     """
     transferred = [snapshot["id"] for snapshot in snapshots if is_transferred(snapshot)]
     snapshots = [snapshot for snapshot in snapshots if not is_transferred(snapshot)]
-    future = [snapshot for snapshot in snapshots if catalog.time_of(snapshot) > now + MAX_CLOCK_SKEW]
+    future = [snapshot for snapshot in snapshots if catalog.time_of(snapshot) > now + limits.CLOCK_SKEW]
     if future:
         newest = max(future, key=catalog.time_of)
         clock = catalog.format_time(now)

@@ -116,3 +116,9 @@ def _listen(
                 holders.setdefault(address, mac.hex(":"))
         if stop_early and len(holders) == len(addresses):
             return
+
+
+def is_own_address(address: str) -> bool:
+    """Return whether this node has an address: the kernel then chooses it as the source. No packet is sent."""
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as channel:
+        return not channel.connect_ex((address, 9)) and channel.getsockname()[0] == address

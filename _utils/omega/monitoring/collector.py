@@ -7,8 +7,6 @@ yields samples as (name, labels, value). A source that fails yields nothing more
 
 from __future__ import annotations
 
-import functools
-import glob
 import json
 import os
 import re
@@ -17,7 +15,6 @@ import subprocess
 import threading
 import time
 from collections.abc import Iterator
-from datetime import datetime, timezone
 from pathlib import Path
 from typing import Any
 
@@ -25,8 +22,9 @@ from omega.apps import naming
 from omega.apps.node import inspection, journal, replicas
 from omega.apps.node.placement import MAINTENANCE_LABEL
 from omega.apps.state import FAILING
-from omega.core import constraints, consul_agent, dockerd, local_api, mounts, quorum, urls
+from omega.core import constraints, consul_agent, dockerd, local_api, mounts, quorum, throttling, urls
 from omega.monitoring import watchdog
+from omega.monitoring.certificates import expiries
 from omega.monitoring.settings import MonitoringSettings, read_settings
 from omega.repository import backup_state, disk_health
 
@@ -40,9 +38,6 @@ BACKUP_STATE = Path("/var/lib/rpiomega/backup/state.json")
 REBOOT_REQUIRED = Path("/run/reboot-required")
 DOCKER_PID_FILE = Path(dockerd.PID_FILE)
 SERF_ALIVE = 1  # hashicorp/serf, MemberStatus
-# Bits 0 to 3 of `vcgencmd get_throttled`; 16 to 19 are the same since boot (raspberrypi.com/documentation/computers).
-CONDITIONS = ("under_voltage", "frequency_capped", "throttled", "soft_temperature_limit")
-SINCE_BOOT_SHIFT = 16
 SECTOR_BYTES = 512
 
 Sample = tuple[str, dict[str, str], float]  # name without the prefix, labels, value
@@ -68,9 +63,9 @@ class UrlProbes:
 _url_probes = UrlProbes()
 
 
-def output_of(*command: str, stdin: str = "") -> str:
+def output_of(*command: str) -> str:
     """Run a program and return its output. Raise OSError or SubprocessError if it fails."""
-    return subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=TIMEOUT, check=True).stdout
+    return subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, check=True).stdout
 
 
 def get(address: str, path: str, token: str = "") -> Any:
@@ -85,13 +80,13 @@ def power(settings: MonitoringSettings) -> Iterator[Sample]:
     """Yield the firmware's throttling conditions, or only the kernel's under-voltage alarm without vcgencmd."""
     if shutil.which("vcgencmd"):
         mask = int(output_of("vcgencmd", "get_throttled").partition("=")[2], 16)
-        for bit, condition in enumerate(CONDITIONS):
+        for bit, condition in enumerate(throttling.CONDITIONS):
             yield "throttled", {"condition": condition}, mask >> bit & 1
-            yield "throttled_since_boot", {"condition": condition}, mask >> (bit + SINCE_BOOT_SHIFT) & 1
+            yield "throttled_since_boot", {"condition": condition}, mask >> (bit + throttling.SINCE_BOOT_SHIFT) & 1
         return
-    for alarm in SYS.glob("class/hwmon/*/in0_lcrit_alarm"):
-        if alarm.with_name("name").read_text().strip() == "rpi_volt":
-            yield "throttled", {"condition": "under_voltage"}, int(alarm.read_text())
+    alarm = throttling.under_voltage_alarm(SYS)
+    if alarm is not None:
+        yield "throttled", {"condition": "under_voltage"}, alarm
 
 
 def system(settings: MonitoringSettings) -> Iterator[Sample]:
@@ -137,30 +132,10 @@ def backup_disk(settings: MonitoringSettings) -> Iterator[Sample]:
         yield "backup_disk_free_ratio", {}, round(health.free / health.size, 4)
 
 
-@functools.lru_cache(maxsize=256)
-def expiry(pem: str) -> float:
-    """Return the Unix time at which a certificate expires."""
-    text = output_of("openssl", "x509", "-noout", "-enddate", stdin=pem).strip()
-    return datetime.strptime(text, "notAfter=%b %d %H:%M:%S %Y GMT").replace(tzinfo=timezone.utc).timestamp()
-
-
-def read_certificate(path: str) -> str:
-    """Return the first certificate of a PEM file, or of a file for Traefik, which is JSON."""
-    text = Path(path).read_text()
-    if path.endswith(".yml"):
-        text = json.loads(text)["tls"]["certificates"][0]["certFile"]
-    match = re.search("-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----", text)
-    if not match:
-        raise ValueError(f"{path} has no certificate")
-    return match[0]
-
-
 def certificates(settings: MonitoringSettings) -> Iterator[Sample]:
     """Yield the earliest expiry of each kind of certificate that this node has."""
-    for name, pattern in settings.certificates.items():
-        times = [expiry(read_certificate(path)) for path in glob.glob(pattern)]
-        if times:
-            yield "certificate_expiry_timestamp_seconds", {"certificate": name}, min(times)
+    for kind, expiry in expiries():
+        yield "certificate_expiry_timestamp_seconds", {"certificate": kind}, expiry
 
 
 def raft(name: str, available: int, voters: int) -> Iterator[Sample]:

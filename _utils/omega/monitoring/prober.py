@@ -8,14 +8,13 @@ all managers share, such as a lost quorum, stops nothing.
 from __future__ import annotations
 
 import functools
-import socket
 import threading
 import time
 from collections.abc import Callable
 
 from omega.apps.node import lease, node_health
 from omega.apps.node.node_health import NodeHealth, Verdict
-from omega.core import files
+from omega.core import arp, files
 from omega.core.timer import Timer
 from omega.monitoring import probes
 
@@ -126,7 +125,7 @@ class Prober:
         health = NodeHealth({check.name: check.verdict() for check in (*self._checks, *self._supervisors.values())})
         node_health.write(health)
         if self._ingress_address:
-            rank = f"{ingress_rank(health, _has_address(self._ingress_address))}\n"
+            rank = f"{ingress_rank(health, arp.is_own_address(self._ingress_address))}\n"
             if files.read(RANK_FILE) != rank:
                 files.write(RANK_FILE, rank)
         for name, verdict in health.verdicts.items():
@@ -143,12 +142,6 @@ def ingress_rank(health: NodeHealth, has_address: bool) -> int:
     if health.problem(node_health.FOR_INGRESS):
         return 1 if has_address else 0
     return 3 if has_address else 2
-
-
-def _has_address(address: str) -> bool:
-    """Return whether this node has an address: the kernel then chooses it as the source. No packet is sent."""
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as channel:
-        return not channel.connect_ex((address, 9)) and channel.getsockname()[0] == address
 
 
 def _start(check: UrlCheck) -> None:

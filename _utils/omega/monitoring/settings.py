@@ -1,7 +1,7 @@
 """The settings of the collector and the watchdog, which salt/monitoring/exporter.sls writes."""
 
 import json
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Optional
 
@@ -31,7 +31,6 @@ class MonitoringSettings:
     backup_max_age: int = 0  # seconds; 0 without backups
     drill_max_age: int = 0  # seconds; 0 without drills
     backup_disk: str = ""  # its path, on the node that has it
-    certificates: dict[str, str] = field(default_factory=dict)  # kind -> glob pattern of its files
     history: str = ""  # Prometheus's directory, on the monitoring node
     deputy: Optional[DeputySettings] = None  # on its deputy
 

@@ -14,7 +14,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Optional
 
-from omega.apps.node.replicas import MAX_LAG
+from omega.core import limits
 
 
 @dataclass(frozen=True)
@@ -42,7 +42,7 @@ class Timing:
     reboot: float = 170
     copy: float = 60
     check: float = 60
-    max_lag: float = MAX_LAG
+    max_lag: float = limits.COPY_AGE
     replace_standby: float = 600
 
 

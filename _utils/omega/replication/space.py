@@ -16,9 +16,8 @@ import threading
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
-from omega.apps.node import replicas
 from omega.apps.node.replicas import ReplicationError
-from omega.core import files, layout, process, units
+from omega.core import files, layout, limits, process, units
 
 # Shares of the pool:
 RESERVE = 0.1  # what copies leave to this node's own apps
@@ -70,13 +69,13 @@ def used() -> float:
 
 def size_hint(more_bytes: float) -> str:
     """Return a hint with the pool size at which so much more data causes no warning."""
-    needed = (total_bytes() - free_bytes() + more_bytes) / replicas.FULL
+    needed = (total_bytes() - free_bytes() + more_bytes) / limits.POOL_USED_RATIO
     return f"{FULL_HINT} to at least {needed // 2**30 + 1:.0f}G"
 
 
 def reclaim() -> None:
     """If space is short, let btrfs free what was deleted now. By itself, it takes up to a minute."""
-    if not deleted.is_set() or used() < replicas.FULL:
+    if not deleted.is_set() or used() < limits.POOL_USED_RATIO:
         return
     deleted.clear()
     _commit()
@@ -100,7 +99,7 @@ class Ballast:
 
         size = int(BALLAST * total_bytes())
         with _lock:
-            if _ballast_bytes() < size and used() < replicas.FULL and not _expected:
+            if _ballast_bytes() < size and used() < limits.POOL_USED_RATIO and not _expected:
                 with open(_ballast_path(), "ab") as file:
                     os.posix_fallocate(file.fileno(), 0, size)
                 _commit()

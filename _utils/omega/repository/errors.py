@@ -82,12 +82,12 @@ _HINTS = {
     "locked": "wait for the other restic process to finish; a stale lock expires after 30 minutes",
     "wrong_password": "the repository has a different password: check /etc/rpiomega/secrets/backup on the master",
     # The response to a HEAD request has no body, so a wrong clock looks like a wrong key.
-    "denied": "check this node's clock with `timedatectl`; if it is correct, the B2 key was deleted or belongs to "
-    "another bucket: run `rpiomega backup init` and `rpiomega apply` on the workstation",
+    "denied": "check this node's clock with `timedatectl`; if it is correct, the B2 key was probably deleted, or "
+    "belongs to another bucket: run `rpiomega backup init` and `rpiomega apply` on the workstation",
     "unreachable": "check this node's network and DNS; the next backup will retry",
-    "busy": "the object store is throttling requests; the next backup will retry",
+    "busy": "the object store is probably overloaded, or throttling requests; the next backup will retry",
     "capped": "raise the account's cap on the Backblaze website (Caps and Alerts)",
-    "clock": "this node's clock is wrong: see `timedatectl`",
+    "clock": "this node's clock is probably wrong: see `timedatectl`",
     "no_space": "check the free space for the repository and /var/cache/rpiomega with `df -h`",
     "damaged": "check the repository with `rpiomega backup drill NODE`; delete nothing until the cause is known",
     "killed": "see `journalctl -u rpiomega-backup`, and check `dmesg` for an out-of-memory kill",
@@ -95,7 +95,7 @@ _HINTS = {
 _SERVER_LOG = "`journalctl -u rpiomega-rest-server`"
 DISK_HINTS = {  # for a repository on the backup disk
     "no_repository": "check that the right disk is mounted; for a blank disk, run `rpiomega apply`",
-    "denied": "the disk's server does not know this login: run `rpiomega apply`",
+    "denied": "the disk's server probably does not know this login: run `rpiomega apply`",
     "unreachable": f"check that the disk is mounted on its node, and see {_SERVER_LOG} there",
     "busy": f"the disk may be failing or read-only: see `dmesg` and {_SERVER_LOG} on its node",
     "no_space": "check the free space on the backup disk and in /var/cache/rpiomega with `df -h`",

@@ -12,7 +12,7 @@ from rpiomega.actions.states import apply_on_node, apply_states
 from rpiomega.backup import phrase, runs
 from rpiomega.backup.account import Account, AdminKey
 from rpiomega.backup.init import BackupSetup
-from rpiomega.errors import NodeError
+from rpiomega.errors import NodeError, is_silent
 from rpiomega.health.doctor import backup_targets
 from rpiomega.health.doctor.backup import check
 from rpiomega.health.finding import Finding, ordered
@@ -162,7 +162,8 @@ def status(session: Session, names: list[str]) -> tuple[dict[str, BackupState], 
     findings = [Finding(name, "unreachable", "error", error.message, error.hint) for name, error in errors.items()]
     for name, state in states.items():
         findings += check(name, state, session.site)
-    findings += backup_targets.check(session.site, states)
+    offline = [name for name, error in errors.items() if is_silent(error)]
+    findings += backup_targets.check(session.site, states, offline)
     return states, ordered(findings)
 
 

@@ -21,8 +21,8 @@ from rpiomega.remote.session import Session
 def doctor(session: Session, nodes: tuple[str, ...]) -> None:
     """Diagnose hardware, network and software problems.
 
-    Examines all nodes, or those named, and prints each problem with a hint; `rpiomega status` covers the swarm, Consul
-    and backups. Changes nothing. Exits with 1 if it finds an error or cannot examine a node.
+    Examines all nodes, or those named, and prints each problem with a hint; `rpiomega status` covers the apps, the
+    swarm and Consul. Changes nothing. Exits with 1 if it finds an error or cannot examine a node.
     """
     started = time.monotonic()
     diagnosis = diagnose(session, session.select(nodes))

@@ -12,14 +12,14 @@ from omega.core import events
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
 
-TEMPERATURE = "/sys/class/thermal/thermal_zone0/temp"
+TEMPERATURES = "/sys/class/thermal/thermal_zone*/temp"
 
 
 @dataclass(frozen=True)
 class Usage:
     """A board's current measurements. None stands for a value that the board cannot measure.
 
-    :param celsius: the CPU's temperature
+    :param celsius: of the hottest sensor
     :param load: the load average over one minute
     :param memory_total: bytes, like `memory_available`
     :param uptime: seconds since boot
@@ -48,9 +48,9 @@ def read(board: Board) -> Usage:
 
 
 def temperature(board: Board) -> float | None:
-    """Return the CPU's temperature in degrees Celsius, or None without a sensor."""
-    millidegrees = _first_number(board, TEMPERATURE)
-    return None if millidegrees is None else millidegrees / 1000
+    """Return the temperature of the hottest sensor in degrees Celsius, or None without a sensor."""
+    millidegrees = [_first_number(board, path) for path in board.glob(TEMPERATURES)]
+    return max((value / 1000 for value in millidegrees if value is not None), default=None)
 
 
 def container_memory(board: Board, container: str) -> int:

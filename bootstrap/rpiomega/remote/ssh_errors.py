@@ -66,8 +66,8 @@ _CAUSES = [
         r"kex_exchange_identification: .*(?:closed|reset)",
         "lost",
         "{at} closes the connection before the login",
-        "sshd blocks clients for a minute after failed logins: wait, then run the same command again; see "
-        "`journalctl -u ssh` there",
+        "sshd is probably blocking this computer for a minute after failed logins: wait, then run the same command "
+        "again; see `journalctl -u ssh` there",
     ),
     (
         r"Connection (?:closed|reset)|kex_exchange_identification|Broken pipe|not responding|client_loop|mux_client",

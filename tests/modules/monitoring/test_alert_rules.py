@@ -12,6 +12,7 @@ from omega.monitoring import silence
 MANAGERS = ("pi1", "pi2", "pi3")
 ALWAYS = (0, 10**6)
 DAY = 86400
+GB = 10**9
 
 
 @pytest.fixture(scope="module")
@@ -191,10 +192,10 @@ def test_after_a_power_on_only_a_node_that_stays_off_alerts(history):
 
 def test_each_fault_of_a_running_node_starts_and_ends_once(history):
     fault = (4, 18)
-    history.set("pi4", "node_filesystem_size_bytes", 100, mountpoint="/")
-    history.set("pi4", "node_filesystem_avail_bytes", 50, mountpoint="/")
+    history.set("pi4", "node_filesystem_size_bytes", 100 * GB, mountpoint="/")
+    history.set("pi4", "node_filesystem_avail_bytes", 50 * GB, mountpoint="/")
     for available, during in ((9, fault), (11, (8, 14))):
-        history.set("pi4", "node_filesystem_avail_bytes", available, during, mountpoint="/")
+        history.set("pi4", "node_filesystem_avail_bytes", available * GB, during, mountpoint="/")
     history.set("pi4", "rpiomega_root_read_only", 1, fault)
     history.set("pi4", "rpiomega_backup_failed", 1, fault)
     history.set("pi4", "rpiomega_drill_failed", 1, (6, 17))  # a consequence of the broken key
@@ -243,7 +244,9 @@ def test_a_nearly_full_nas_alerts_and_the_disk_of_a_dead_node_does_not(history):
     history.set("pi2", "rpiomega_backup_disk_free_ratio", 0.05)
     history.outages.append(("pi2", 6, 30))
     history.set("pi4", "rpiomega_backup_missed_disk", 1, (7, 30))
-    history.expect(11, ["DiskFull node=pi2", PI2_DOWN])
+    history.set("pi3", "node_filesystem_size_bytes", 4 * GB, mountpoint="/")  # a small card is full earlier
+    history.set("pi3", "node_filesystem_avail_bytes", 0.9 * GB, mountpoint="/")
+    history.expect(11, ["DiskFull node=pi2", "DiskFull node=pi3", PI2_DOWN])
 
 
 def test_a_failover_is_one_alert_and_its_absent_standby_none(history):

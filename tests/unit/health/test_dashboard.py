@@ -231,7 +231,7 @@ def test_a_board_reports_only_what_it_can_measure(tmp_path):
     board = Board(str(tmp_path))
     assert dataclasses.replace(usage.read(board), cores=None) == usage.Usage()
     files = {
-        usage.TEMPERATURE: "48312\n",
+        usage.TEMPERATURES.replace("*", "0"): "48312\n",
         "/proc/loadavg": "0.52 0.40 0.31 1/213 4711\n",
         "/proc/meminfo": "MemTotal:        1000 kB\nMemFree:  10 kB\nMemAvailable:     250 kB\n",
         "/proc/uptime": "352.50 1200.00\n",

@@ -4,22 +4,26 @@ import errno
 import io
 import os
 import socket
+import time
+from types import SimpleNamespace
 
 import claims
 import pytest
 from rich.console import Console
 
-from omega.core import schema
+from omega.core import files, layout, mounts, schema
 from rpiomega.health.doctor import ports, power, report, run
 from rpiomega.health.doctor.evaluate import evaluate
 from rpiomega.health.finding import Finding
+from rpiomega.node.backup import BackupState
 from rpiomega.node.board import Board
 from rpiomega.node.doctor import ports as board_ports
-from rpiomega.node.doctor import system
+from rpiomega.node.doctor import storage, system
 from rpiomega.node.doctor.ports import Endpoint
 from rpiomega.node.steps.doctor import BoardFacts
 from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import Settings, SshError
+from rpiomega.site.backup import Backup
 from rpiomega.site.monitoring import Monitoring
 from rpiomega.site.schema import Site
 
@@ -51,7 +55,10 @@ def healthy(name="n1", address=None):
         "file_systems": {
             "/": {"free_mb": 20000, "total_mb": 30000, "inodes": 90, "read_only": False},
             "/boot/firmware": {"free_mb": 400, "total_mb": 500, "inodes": None, "read_only": False},
+            "/mnt/data": {"free_mb": 51_000, "total_mb": 500_000, "inodes": 0, "read_only": True, "is_system": False},
         },
+        "pool": {"used": 0.8},
+        "certificates": {"consul": time.time() + 15 * 86400},
         "latency": {"median_ms": 8.1, "slowest_ms": 40.0},
         "dns_error": "",
         "vxlan_error": "",
@@ -80,6 +87,11 @@ FAULTS = [
     ("memory_mb", 425, "memory", "warning"),
     ("file_systems / free_mb", 1500, "space", "warning"),
     ("file_systems / free_mb", 300, "space", "error"),
+    ("file_systems /mnt/data free_mb", 40_000, "space", "warning"),
+    ("pool problem", "the pool is read-only", "pool", "error"),
+    ("pool used", 0.9, "pool-full", "warning"),
+    ("certificates consul", time.time() + 13 * 86400, "certificate", "warning"),
+    ("certificates consul", time.time(), "certificate", "error"),
     ("file_systems /boot/firmware free_mb", 3, "space", "warning"),
     ("file_systems / inodes", 1, "inodes", "error"),
     ("file_systems / read_only", True, "read-only", "error"),
@@ -153,7 +165,41 @@ def test_a_home_network_inside_the_swarms_pool_is_reported(pools, warned):
 def test_the_throttling_mask_is_decoded():
     assert power.decode(0) == ([], [])
     assert power.decode(0x50005) == (["under-voltage", "throttled"], [])
-    assert power.decode(0xE0008) == (["soft temperature limit"], ["CPU frequency capped", "throttled"])
+    assert power.decode(0xE0008) == (["soft-temperature-limit"], ["frequency-capped", "throttled"])
+
+
+def test_the_sensors_are_those_of_the_alerts(tmp_path, monkeypatch):
+    sensors = {"thermal/thermal_zone0/temp": "50000", "thermal/thermal_zone1/temp": "85000"}
+    sensors |= {"hwmon/hwmon1/name": "rpi_volt", "hwmon/hwmon1/in0_lcrit_alarm": "1"}
+    for name, text in sensors.items():
+        files.write(f"{tmp_path}/sys/class/{name}", text)
+    monkeypatch.setattr(Board, "has", lambda board, command: False)
+    assert system.power(Board(str(tmp_path))) == system.PowerFacts(throttled=1, celsius=85)
+
+
+def test_each_local_disk_is_measured_once_and_no_share(tmp_path, monkeypatch):
+    lines = [
+        ("/", "8:1", "ext4"),
+        ("/mnt/data", "8:2", "xfs"),
+        ("/srv/again", "8:2", "xfs"),
+        ("/mnt/nas", "0:9", "nfs4"),
+    ]
+    lines += [(layout.POOL, "0:7", "btrfs"), (f"{layout.APP_DATA}/shop", "0:7", "btrfs"), ("/run", "0:8", "tmpfs")]
+    table = "".join(f"1 1 {device} / {point} rw - {kind} source rw\n" for point, device, kind in lines)
+    (tmp_path / "mountinfo").write_text(table)
+    monkeypatch.setattr(mounts, "MOUNTINFO", str(tmp_path / "mountinfo"))
+    monkeypatch.setattr(storage, "_measure", lambda path: storage.FileSystem(1, 2, None, False))
+    assert [path for path, state in storage.file_systems(Board()).items() if not state.is_system] == ["/mnt/data"]
+
+
+def test_the_backups_have_the_findings_of_status(pool, tmp_path, monkeypatch):
+    answers = {"examine_board": decoded(n1=healthy())["n1"], "read_backup_state": BackupState(configured=True)}
+    monkeypatch.setattr(run.reach, "board", lambda *_, **__: SimpleNamespace(connect=lambda wait: None))
+    monkeypatch.setattr(run, "Node", lambda *_: SimpleNamespace(query=lambda call, *_: answers[call.__name__]))
+    session = Session(log_dir=tmp_path)
+    session.site = site(1).model_copy(update={"backup": Backup(bucket="backups")})
+    session.pool = pool(Settings("pi"))
+    assert [finding.check for finding in run.diagnose(session, ["n1"]).findings] == ["backup-never"]
 
 
 def needed(found):

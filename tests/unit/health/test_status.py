@@ -108,9 +108,25 @@ def test_g12_a_file_system_error_is_reported_with_its_hint(site, facts, path, st
     assert hint in findings["a", check].hint
 
 
-def test_g12_file_system_warnings_are_left_to_doctor(site, facts):
-    facts["a"]["file_systems"] = {"/": {**HEALTHY, "free_mb": 1500}}
-    assert evaluate_facts(site, facts)[1] == {}
+@pytest.mark.parametrize(("disk", "is_reported"), [("/mnt/usb", True), ("/mnt/data/backups", False)])
+def test_a_nearly_full_disk_is_reported_unless_it_has_the_findings_of_the_backup_disk(site, facts, disk, is_reported):
+    site = site.model_copy(update={"backup": Backup(disk=disk)})
+    facts["m"]["file_systems"] = {"/mnt/data": {**HEALTHY, "free_mb": 40_000, "total_mb": 500_000, "is_system": False}}
+    assert (("m", "space") in evaluate_facts(site, facts)[1]) == is_reported
+
+
+@pytest.mark.parametrize(("offline", "stopped"), [("w", ["w"]), ("b", [])])
+def test_backups_stop_with_the_node_that_has_their_disk(site, facts, offline, stopped):
+    site = site.model_copy(update={"backup": Backup(disk="/mnt/usb", node="w")})
+    findings = evaluate_facts(site, facts, take_offline(facts, offline))[1].values()
+    assert [finding.cause for finding in findings if finding.check == "backup-stopped"] == stopped
+
+
+@pytest.mark.parametrize(("holders", "checks"), [("aw", []), ("ab", [("a", "ingress-address")])])
+def test_two_managers_with_the_ingress_address_are_reported(site, facts, holders, checks):
+    for name in holders:
+        facts[name]["has_ingress"] = True
+    assert list(evaluate_facts(site, facts)[1]) == checks
 
 
 def take_offline(facts, *names):

@@ -149,7 +149,7 @@ def test_the_checks_merge_settings_as_the_states_do(states, tmp_path, example, l
     assert docker["source"] == "distribution"
     assert {**read["nodes"][name], **seen["node"]} == {**read["nodes"][name], "docker": {"source": "distribution"}}
     # map.jinja puts the master's image cache among the mirrors in place; nodes have their defaults here.
-    for key in seen["omega"].keys() - {"docker", "nodes"}:
+    for key in seen["omega"].keys() - {"docker", "nodes", "limits"}:  # the checks import the limits
         assert read[key] == seen["omega"][key], key
 
 

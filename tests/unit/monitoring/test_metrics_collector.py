@@ -14,6 +14,7 @@ from omega.apps.state import UNHEALTHY, AppState, ServiceState
 from omega.backup import state as backup_state
 from omega.core import mounts
 from omega.core.urls import Answer
+from omega.monitoring import certificates
 from omega.monitoring.settings import MonitoringSettings
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -33,6 +34,7 @@ def collector(tmp_path, monkeypatch):
     for name in ("SYS", "BACKUP_STATE", "REBOOT_REQUIRED", "DOCKER_PID_FILE"):
         setattr(module, name, tmp_path / name)
     monkeypatch.setattr(mounts, "MOUNTINFO", str(tmp_path / "mountinfo"))
+    monkeypatch.setattr(certificates, "PATTERNS", {})
     mount_root("rw,errors=remount-ro")
     module.shutil = SimpleNamespace(which=lambda program: None)
     return module
@@ -116,7 +118,8 @@ def test_the_first_certificate_to_expire_counts(collector, tmp_path):
         command = f"openssl req -x509 -newkey ed25519 -nodes -subj /CN=x -keyout /dev/null -days {days}"
         pem = subprocess.run(command.split(), capture_output=True, text=True, check=True).stdout
         write(tmp_path / f"{days}.local.yml", json.dumps({"tls": {"certificates": [{"certFile": pem}]}}))
-    found = metrics(collector, certificates={"local": f"{tmp_path}/*.local.yml", "acme": f"{tmp_path}/acme.yml"})
+    certificates.PATTERNS.update(local=f"{tmp_path}/*.local.yml", acme=f"{tmp_path}/acme.yml")
+    found = metrics(collector)
     assert round((found['certificate_expiry_timestamp_seconds{certificate="local"}'] - time.time()) / 86400) == 2
     assert not any("acme" in series for series in found)
 

@@ -29,8 +29,6 @@ STATUS = "/run/rpiomega/replication.json"
 CERTIFICATES = "/etc/rpiomega/consul/tls"
 AUTO = "auto"  # these two are the modes of `AppVersion.replicate`
 MANUAL = "manual"
-MAX_LAG = 300.0  # seconds: an older copy takes over only on the owner's command
-FULL = 0.85  # the share of a pool from which it counts as full
 NOTHING_MISSING = "no changes are missing"
 CONNECT_TIMEOUT = 5.0  # seconds
 STATUS_LIFETIME = 60.0  # seconds
@@ -46,7 +44,7 @@ class ReplicationError(ClassifiedFailure):
 @dataclass(frozen=True)
 class Loss:
     """
-    The Unix times between which an app's changes are only on `node`, its former primary.
+    The Unix times between which an app's changes, if it made any, are only on `node`, its former primary.
 
     `until` is the takeover: a primary that is only cut off keeps writing until its lease ends, just before.
     """
@@ -63,11 +61,11 @@ class Loss:
         start = time.strftime(pattern, since)
         if since.tm_zone != until.tm_zone:
             start += f" {since.tm_zone}"
-        return f"changes from {start} to {time.strftime(pattern, until)} {until.tm_zone} are missing"
+        return f"changes from {start} to {time.strftime(pattern, until)} {until.tm_zone} may be missing"
 
     def hint(self, app: str) -> str:
-        """Return how to get the changes."""
-        return f"to get them once {self.node} is back: rpiomega kept ls {app}"
+        """Return how to get the changes. Only the former primary knows whether there are any."""
+        return f"once {self.node} works again, it shows any such changes: rpiomega kept ls {app}"
 
 
 @dataclass(frozen=True)

@@ -5,13 +5,13 @@ from __future__ import annotations
 import itertools
 from dataclasses import dataclass
 
-from rpiomega.health.doctor.power import THROTTLE_CELSIUS
+from omega.core import limits
 from rpiomega.node.steps.call import Call
 from rpiomega.node.steps.cluster import ClusterStatus
 from rpiomega.node.steps.history import read_metric_history
 from rpiomega.remote.report import size
 
-HIGH = 0.9  # of a gauge's scale: from here on it is highlighted
+HIGH = 1 - limits.DISK_FREE_RATIO  # of a gauge's scale: from here on it is highlighted
 
 
 @dataclass(frozen=True)
@@ -27,7 +27,7 @@ class Metric:
 
 
 METRICS = {
-    "Temperature": Metric('node_thermal_zone_temp{zone="0"}', "{:.0f} °C"),
+    "Temperature": Metric("node_thermal_zone_temp", "{:.0f} °C"),
     "Load": Metric("node_load1", "{:.2f}"),
     "Memory": Metric("100 * (1 - node_memory_MemAvailable_bytes / node_memory_MemTotal_bytes)", "{:.0f} %"),
     "Disk": Metric('100 * (1 - node_filesystem_avail_bytes{mountpoint="/"} / node_filesystem_size_bytes)', "{:.0f} %"),
@@ -77,7 +77,7 @@ def current(facts: ClusterStatus) -> dict[str, Gauge]:
     root = facts.file_systems.get("/")
     cores = max(usage.cores or 1, 1)
     return {
-        "Temperature": Gauge(usage.celsius, THROTTLE_CELSIUS),
+        "Temperature": Gauge(usage.celsius, limits.CELSIUS),
         "Load": Gauge(usage.load, cores, f"{cores} CPU" if usage.cores else ""),
         "Memory": _percent_used(usage.memory_available, usage.memory_total),
         "Disk": _percent_used(root.free_mb * 10**6, root.total_mb * 10**6) if root else Gauge(None),

@@ -6,6 +6,7 @@ import time
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
+from omega.core import limits
 from omega.core.errors import steps
 from omega.repository.backup_state import backup_failed, drill_failed
 from rpiomega.health.finding import Finding, apply_hint
@@ -16,8 +17,6 @@ if TYPE_CHECKING:
     from rpiomega.health.site_outline import AnySite
 
 HOUR, DAY = 3600, 86400
-MAX_CLOCK_SKEW = HOUR  # a time stamp further in the future is an error
-DRILL_INTERVALS = {"weekly": 7 * DAY, "monthly": 31 * DAY}
 BACKUP_TIMER = "rpiomega-backup.timer"
 DRILL_TIMER = "rpiomega-backup-drill.timer"
 FORGET_TIMER = "rpiomega-backup-forget.timer"
@@ -78,7 +77,7 @@ def drill_hint(name: str, result: dict[str, Any]) -> str:
 
 def _timers(name: str, facts: BackupState, site: AnySite) -> Iterator[Finding]:
     required = [BACKUP_TIMER]
-    if site.backup.drill.every in DRILL_INTERVALS:
+    if site.backup.drill.every in limits.DRILL_DAYS:
         required.append(DRILL_TIMER)
     if name == site.master.name:
         required.append(FORGET_TIMER)
@@ -102,7 +101,7 @@ def _last_backup(name: str, facts: BackupState, site: AnySite) -> Iterator[Findi
     command = f"rpiomega backup now {name}"
     hint = f"{backup_hint(last)}; then {command}" if failed and backup_hint(last) else command
     seconds = facts.now - succeeded_at if succeeded_at else 0
-    if seconds < -MAX_CLOCK_SKEW:
+    if seconds < -limits.CLOCK_SKEW:
         yield _future_date(name, "backup-age", "the last backup", succeeded_at, command)
         return
     last_success = f"the last successful backup is {age(seconds)} old" if succeeded_at else "never backed up"
@@ -157,24 +156,24 @@ def _future_date(name: str, check: str, subject: str, timestamp: float, command:
     """Return the error for a time stamp in the future, which would hide that later backups or drills are overdue."""
     date = time.strftime("%Y-%m-%d %H:%M", time.localtime(timestamp))
     message = f"{subject} is dated in the future ({date}): the clock is or was wrong"
-    return Finding(name, check, "error", message, f"rpiomega doctor {name}, then {command}")
+    return Finding(name, check, "error", message, f"if `rpiomega doctor {name}` finds the clock right: {command}")
 
 
 def _last_drill(name: str, facts: BackupState, site: AnySite) -> Iterator[Finding]:
     drill = facts.state.get("drill") or {}
     passed_at = facts.state.get("proven")
-    interval = DRILL_INTERVALS.get(site.backup.drill.every)
+    max_days = limits.DRILL_DAYS.get(site.backup.drill.every)
     command = f"rpiomega backup drill {name}"
     if drill_failed(facts.state):
         message = f"the last restore drill failed: {failure_cause(drill)}"
         yield Finding(name, "drill-failed", "error", message, drill_hint(name, drill))
     elif drill.get("disk_unavailable"):
         yield Finding(name, "drill-missed", "warning", "the last restore drill did not reach the backup disk", command)
-    elif passed_at and facts.now - passed_at < -MAX_CLOCK_SKEW:
+    elif passed_at and facts.now - passed_at < -limits.CLOCK_SKEW:
         yield _future_date(name, "drill-age", "the last restore drill", passed_at, command)
-    elif interval and not passed_at and facts.state.get("success"):
+    elif max_days and not passed_at and facts.state.get("success"):
         yield Finding(name, "drill-never", "warning", "no restore drill has tested the backups yet", command)
-    elif interval and passed_at and facts.now - passed_at > 2 * interval:
+    elif max_days and passed_at and facts.now - passed_at > max_days * DAY:
         message = (
             f"the last restore drill is {age(facts.now - passed_at)} old; drills should run {site.backup.drill.every}"
         )

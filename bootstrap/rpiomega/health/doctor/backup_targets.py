@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from typing import TYPE_CHECKING
 
 from omega.core.units import size
 from omega.repository import backup_disk
 from omega.repository.backup_state import missed_disk
 from omega.repository.disk_health import DiskHealth
+from rpiomega.health.doctor import storage
 from rpiomega.health.finding import Finding, apply_hint
 from rpiomega.node.backup import BackupState
 
 if TYPE_CHECKING:
     from rpiomega.health.site_outline import AnySite
 
-NEARLY_FULL = 0.1  # the free fraction, as in the alert DiskFull
 _GUIDE = "`rpiomega help backup when-the-disk-fails`"
 _REPAIR_HINT = f"on {{node}}: sudo dmesg | tail; then repair or replace the disk: {_GUIDE}"
 _SPACE_HINT = f"delete other files on it, or keep fewer backups: {_GUIDE}"
@@ -54,12 +54,26 @@ def summary(site: AnySite, states: Mapping[str, BackupState]) -> str:
     return f"{at_home}, and in the bucket {site.backup.bucket}"
 
 
-def check(site: AnySite, states: Mapping[str, BackupState]) -> Iterator[Finding]:
-    """Yield the findings about the backup disk. `states`: as for `summary`."""
+def disk_of(site: AnySite, node: str) -> str:
+    """Return the path of the backup disk if a node has it; otherwise ""."""
+    return site.backup.disk if node == site.backup_node else ""
+
+
+def check(site: AnySite, states: Mapping[str, BackupState], offline: Collection[str] = ()) -> Iterator[Finding]:
+    """Yield the findings about the backup disk.
+
+    :param states: as for `summary`
+    :param offline: the nodes that seem to be off
+    """
     node = site.backup_node
     if not node:
         return
     subject = f"the backup disk {site.backup.disk}"
+    if node in offline:
+        effect = "backups go only to the bucket" if site.backup.bucket else "the backups of all nodes have stopped"
+        hint = f"switch {node} on, or move the disk: `rpiomega help backup move-the-disk`"
+        yield Finding(node, "backup-stopped", "warning", f"while {node} is offline with {subject}, {effect}", hint)
+        return
     health = DiskHealth()
     if node in states and states[node].configured:
         health = states[node].disk or DiskHealth("not_served")
@@ -76,7 +90,7 @@ def check(site: AnySite, states: Mapping[str, BackupState]) -> Iterator[Finding]
         cause = states[missed[0]].state["targets"]["disk"].get("message")
         message = f"the last backup of {', '.join(missed)} did not reach {subject}: {cause}"
         yield Finding(node, "backup-disk-missed", "warning", message, f"{repeat}; if it fails again: {_GUIDE}")
-    if health.free < NEARLY_FULL * health.size:
+    if storage.is_nearly_full(health.free, health.size):
         message = f"{subject} is nearly full: {size(health.free)} of {size(health.size)} are free"
         yield Finding(node, "backup-disk-space", "warning", message, _SPACE_HINT)
     if health.shared and not site.backup.bucket:

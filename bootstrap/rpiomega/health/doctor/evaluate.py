@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
 
-from rpiomega.health.doctor import network, power, storage, system
+from rpiomega.health.doctor import backup_targets, certificates, network, power, storage, system
 from rpiomega.health.finding import Finding
 from rpiomega.node.steps.doctor import BoardFacts
 from rpiomega.site import Site, SiteNode
@@ -25,7 +26,10 @@ def _node(node: SiteNode, facts: BoardFacts, site: Site) -> Iterator[Finding]:
     yield from system.clock(name, facts)
     yield from system.software(name, facts)
     yield from system.master_settings(name, facts)
-    yield from storage.file_systems(name, facts.file_systems)
+    yield from storage.file_systems(name, facts.file_systems, backup_targets.disk_of(site, name))
+    if facts.pool and "manager" in node.roles:
+        yield from storage.pool(name, facts.pool)
+    yield from certificates.check(name, facts.certificates, time.time())
     yield from storage.latency(name, facts.latency)
     for app, fault in facts.app_faults.items():
         yield Finding(name, "app-needs", "error", f"{app}: {fault.message}", fault.hint)
@@ -47,5 +51,5 @@ def _clones(name: str, facts: dict[str, BoardFacts]) -> Iterator[Finding]:
 
     clones = [other for other in facts if other != name and identifiers(facts[other]) & identifiers(facts[name])]
     if clones:
-        message = f"has the same machine-id or SSH host key as {', '.join(clones)} (cloned SD card)"
+        message = f"has the same machine-id or SSH host key as {', '.join(clones)}, so its card is probably a clone"
         yield Finding(name, "clone", "error", message, "rpiomega bootstrap (generates a new identity)")

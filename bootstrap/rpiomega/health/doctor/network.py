@@ -38,7 +38,7 @@ def swarm_pool(node: SiteNode, site: Site) -> Iterator[Finding]:
 def dns(node: str, facts: BoardFacts) -> Iterator[Finding]:
     """Check that name resolution works."""
     if facts.dns_error:
-        hint = f"set network.dns in the site file to a working server, then rpiomega bootstrap {node}"
+        hint = f"unless the Internet is down, set network.dns to a working server, then rpiomega bootstrap {node}"
         yield Finding(node, "dns", "error", facts.dns_error, hint)
 
 
@@ -48,7 +48,7 @@ def firewall(node: str, facts: FirewallFacts, site: Site) -> Iterator[Finding]:
         message = "Docker's firewall rules are gone, so published ports and the containers' outbound connections fail"
         hint = (
             f"on {node}: sudo systemctl restart docker (restarts its containers); "
-            "remove `flush ruleset` from /etc/nftables.conf and your scripts"
+            "the likely cause is `flush ruleset` in /etc/nftables.conf or in a script"
         )
         yield Finding(node, "docker-rules", "error", message, hint)
     if site.firewall.enabled and facts.configured and not facts.loaded:

@@ -117,7 +117,8 @@ def evaluate(probes: dict[str, dict[Endpoint, str]]) -> Iterator[Finding]:
             port = f"{endpoint.port}/{endpoint.protocol}"
             if result in ("dropped", "rejected"):
                 cause = f"the packets are {result}"
-                hint = f"on {endpoint.node}: sudo ufw allow {port}, or find the rule with `sudo nft list ruleset`"
+                allow = f"sudo ufw allow {port}, or find the rule with `sudo nft list ruleset`"
+                hint = f"the likely cause is a firewall; on {endpoint.node}: {allow}"
             else:
                 cause = result
                 hint = f"on {source}: ping {endpoint.address}, and look for an outbound rule: sudo nft list ruleset"

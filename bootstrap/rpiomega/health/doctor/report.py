@@ -15,12 +15,13 @@ from rpiomega.remote.report import count
 
 
 def text(out: Console, diagnosis: Diagnosis, seconds: float) -> None:
-    """Print the findings and a summary line."""
+    """Print the findings and a summary."""
     print_findings(out, (replace(item, message=f"{item.check}: {item.message}") for item in diagnosis.findings))
     totals = Counter(finding.severity for finding in diagnosis.findings)
     problems = ", ".join(count(totals[severity], severity) for severity in SEVERITIES if totals[severity])
     examined = count(len(diagnosis.facts), "node")
     out.print(f"{examined} examined in {seconds:.1f} s: {problems or 'no problems'}", highlight=False)
+    out.print("not examined: the apps, the swarm and Consul (`rpiomega status`)", highlight=False)
 
 
 def as_json(diagnosis: Diagnosis, seconds: float) -> str:

@@ -6,8 +6,8 @@ import contextlib
 import threading
 from dataclasses import dataclass
 
-from rpiomega.errors import NodeError, Stopped, is_busy
-from rpiomega.health.doctor import backup_targets, ports
+from rpiomega.errors import NodeError, Stopped, is_busy, is_silent
+from rpiomega.health.doctor import backup, backup_targets, ports
 from rpiomega.health.doctor.evaluate import evaluate
 from rpiomega.health.finding import Finding, ordered
 from rpiomega.node.backup import BackupState
@@ -47,12 +47,17 @@ def diagnose(session: Session, names: list[str]) -> Diagnosis:
         is_manager = "manager" in site.nodes[row.name].roles
         behind_tunnel = remote_nodes if is_manager else []
         facts[row.name] = Node(remote, row.event).query(examine_board, proxy, behind_tunnel, site.wireguard.mtu)
-        if row.name == site.backup_node:
+        if site.backup.enabled and row.name in site.backed_up:
             backups[row.name] = Node(remote, row.event).query(read_backup_state)
 
     unreachable = session.run(names, examine, quiet=True, all_at_once=True).errors
     probes, untested = _probe_ports(session, remotes, facts)
-    findings = [*evaluate(site, facts), *ports.evaluate(probes), *backup_targets.check(site, backups)]
+    findings = [*evaluate(site, facts), *ports.evaluate(probes)]
+    offline = [name for name, error in unreachable.items() if is_silent(error)]
+    findings += backup_targets.check(site, backups, offline)
+    for name, state in backups.items():
+        if state.configured:  # `doctor` also examines blank boards
+            findings += backup.check(name, state, site)
     for check, errors in (("unreachable", unreachable), ("port-test", untested)):
         for name, error in errors.items():
             hint = f"{error.hint} (log: {session.log_folder / name}.log)"

@@ -1,48 +1,82 @@
-"""Findings about a board's file systems and the speed of its SD card."""
+"""Findings about a board's file systems, its pool and the speed of its SD card."""
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator
 
+from omega.apps.node.replicas import PoolState
+from omega.core import limits, mounts
+from omega.core.units import size
 from rpiomega.health.finding import Finding
 from rpiomega.node.doctor.storage import FileSystem, WriteLatency
 
-FREE_MB_WARNING, FREE_MB_ERROR, BOOT_FREE_MB_WARNING = 2000, 1000, 20
-FREE_INODES_ERROR = 5  # percent
+REPLICATION_GUIDE = "see `rpiomega help replication troubleshooting`"
 # Milliseconds for a small synchronous write. Good SD cards have a median of 3 to 30.
 MEDIAN_WRITE_WARNING, MEDIAN_WRITE_ERROR, SLOWEST_WRITE_WARNING = 100.0, 500.0, 2000.0
 
 
-def file_systems(node: str, by_path: dict[str, FileSystem]) -> Iterator[Finding]:
-    """Yield a finding for each file system that is read-only, or low on space or inodes."""
+def file_systems(node: str, by_path: dict[str, FileSystem], backup_disk: str = "") -> Iterator[Finding]:
+    """Yield a finding for each file system that is low on space; for the system's, also if it cannot be written.
+
+    :param backup_disk: its path, if this node has it. It has its own findings
+    """
     for path, state in by_path.items():
-        if state.read_only:
-            yield Finding(node, "read-only", "error", f"{path} is read-only", _read_only_hint(node, path))
-        yield from _space(node, path, state)
-        if state.inodes is not None and state.inodes < FREE_INODES_ERROR:
-            message = f"only {state.inodes} % of the inodes on {path} are free"
-            yield Finding(node, "inodes", "error", message, f"on {node}: sudo du --inodes -xd3 {path} | sort -n | tail")
+        if state.is_system:
+            yield from _system_disk(node, path, state)
+        elif is_nearly_full(state.free_mb, state.total_mb) and path != mounts.mount_point(backup_disk, by_path):
+            hint = f"on {node}: sudo du -xhd2 {shlex.quote(path)} | sort -h | tail"
+            yield Finding(node, "space", "warning", _describe_space(path, state), hint)
+
+
+def is_nearly_full(free: int, total: int) -> bool:
+    """Return whether a file system is low on space. Both numbers have the same unit."""
+    return free < limits.DISK_FREE_RATIO * total
+
+
+def pool(node: str, state: PoolState) -> Iterator[Finding]:
+    """Yield a finding if a manager's pool cannot be used, or is nearly full."""
+    if state.problem:
+        yield Finding(node, "pool", "error", f"it takes no part in replication: {state.problem}", REPLICATION_GUIDE)
+    elif state.used > limits.POOL_USED_RATIO:
+        hint = "delete files of a replicated app, or increase `replication.size` and run rpiomega apply"
+        yield Finding(node, "pool-full", "warning", f"its pool is {state.used:.0%} full", hint)
+
+
+def _system_disk(node: str, path: str, state: FileSystem) -> Iterator[Finding]:
+    if state.read_only:
+        yield Finding(node, "read-only", "error", f"{path} is read-only", _read_only_hint(node, path))
+    yield from _space(node, path, state)
+    if state.inodes is not None and state.inodes < limits.FREE_INODES_PERCENT:
+        message = f"only {state.inodes} % of the inodes on {path} are free"
+        yield Finding(node, "inodes", "error", message, f"on {node}: sudo du --inodes -xd3 {path} | sort -n | tail")
 
 
 def _read_only_hint(node: str, path: str) -> str:
     """Return how to repair a file system. The kernel remounts it read-only after errors."""
     if path.startswith("/boot"):
         return f"on {node}: sudo umount {path} && sudo fsck.vfat -a $(findmnt -nso SOURCE {path}) && sudo mount {path}"
-    return f"on {node}: sudo dmesg | grep -iE 'mmc|ext4|I/O error'; then check or replace the SD card"
+    return f"its card or disk may be failing; on {node}: sudo dmesg | grep -iE 'mmc|ext4|I/O error'"
 
 
 def _space(node: str, path: str, state: FileSystem) -> Iterator[Finding]:
-    message = f"only {state.free_mb} of {state.total_mb} MB free on {path}"
+    message = _describe_space(path, state)
+    is_low = is_nearly_full(state.free_mb, state.total_mb)
+    is_critical = state.free_mb < limits.SYSTEM_FREE_MB
     if path.startswith("/boot"):
-        if state.free_mb < BOOT_FREE_MB_WARNING:
+        if is_low:
             hint = f"on {node}: ls -la {path}; then remove the files that belong to neither the firmware nor the kernel"
-            yield Finding(node, "space", "warning", f"{message}: a kernel update will not fit", hint)
-    elif state.free_mb < FREE_MB_WARNING:
+            yield Finding(node, "space", "warning", f"{message}: a kernel update may not fit", hint)
+    elif is_low or is_critical:
         hint = (
             f"on {node}: sudo apt-get clean, and `docker system df` shows what Docker uses; "
             f"`rpiomega bootstrap {node} --dry-run` shows whether the root file system can grow"
         )
-        yield Finding(node, "space", "error" if state.free_mb < FREE_MB_ERROR else "warning", message, hint)
+        yield Finding(node, "space", "error" if is_critical else "warning", message, hint)
+
+
+def _describe_space(path: str, state: FileSystem) -> str:
+    return f"only {size(state.free_mb * 10**6)} of {size(state.total_mb * 10**6)} free on {path}"
 
 
 def latency(node: str, writes: WriteLatency) -> Iterator[Finding]:
@@ -56,5 +90,5 @@ def latency(node: str, writes: WriteLatency) -> Iterator[Finding]:
         message = (
             f"writes are slow (median {median:.0f} ms, slowest {slowest:.0f} ms); Swarm and Consul may lose leaders"
         )
-        hint = "use a class A2 SD card or a USB SSD; `sudo iotop -o` shows what is writing"
+        hint = "the card may be busy (`sudo iotop -o`); if not, use a class A2 SD card or a USB SSD"
         yield Finding(node, "latency", "error" if median > MEDIAN_WRITE_ERROR else "warning", message, hint)

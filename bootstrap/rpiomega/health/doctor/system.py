@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from omega.core import limits
 from rpiomega.health.finding import Finding
 from rpiomega.node import salt_config
 from rpiomega.node.doctor.system import BootFacts
 from rpiomega.node.steps.doctor import BoardFacts
 from rpiomega.site import Site, SiteNode
 
-CLOCK_OFFSET_WARNING, CLOCK_OFFSET_ERROR = 5.0, 60.0  # seconds
 # A board reports less than its nominal size, about 900 MB for 1 GB, so the limits lie between the sizes that are sold.
 MANAGER_MEMORY_MB = 750
 MONITORING_MASTER_MEMORY_MB = 1500
@@ -61,13 +61,15 @@ def clock(node: str, facts: BoardFacts) -> Iterator[Finding]:
     """Check that the clock is correct and synchronised. Certificates and tokens depend on it."""
     offset = facts.clock.offset
     synchronised = facts.clock.synchronised
-    if abs(offset) > CLOCK_OFFSET_WARNING:
-        severity = "error" if abs(offset) > CLOCK_OFFSET_ERROR else "warning"
-        hint = "check the workstation's clock" if synchronised else f"rpiomega bootstrap {node} (sets the clock)"
+    if abs(offset) > limits.CLOCK_OFFSET_WARNING:
+        severity = "error" if abs(offset) > limits.CLOCK_OFFSET_ERROR else "warning"
+        hint = f"rpiomega bootstrap {node} (sets the clock)"
+        if synchronised:
+            hint = "the node is synchronised, so the workstation's clock is probably wrong"
         message = f"the clock differs from the workstation's by {offset:+.0f} s"
         yield Finding(node, "clock-offset", severity, message, hint)
     if not (synchronised or facts.container):
-        hint = f"on {node}: timedatectl timesync-status; allow outgoing 123/udp, or set time.servers in the site file"
+        hint = f"on {node}: timedatectl timesync-status; if no server answers, allow 123/udp out, or set time.servers"
         yield Finding(node, "clock-sync", "warning", "the clock is not synchronised", hint)
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from rpiomega.health.doctor.backup import MAX_CLOCK_SKEW
+from omega.core import limits
 from rpiomega.health.status.view import ClusterView
 from rpiomega.node.backup import BackupState
 from rpiomega.remote.report import age
@@ -20,7 +20,7 @@ def _job_cell(facts: BackupState, job: str, success_key: str, result_key: str) -
     result = facts.state.get(result_key)
     if not succeeded_at:
         cell = "never"
-    elif succeeded_at - facts.now > MAX_CLOCK_SKEW:
+    elif succeeded_at - facts.now > limits.CLOCK_SKEW:
         cell = "in the future"
     else:
         cell = age(facts.now - succeeded_at)

@@ -9,7 +9,7 @@ from dataclasses import replace
 
 from omega.core.quorum import majority
 from rpiomega import __version__, revision
-from rpiomega.health.doctor import backup, backup_targets, storage
+from rpiomega.health.doctor import backup, backup_targets, certificates, storage
 from rpiomega.health.finding import Finding, apply_hint, ordered, up_hint
 from rpiomega.health.status import remote, replication, services
 from rpiomega.health.status.service_state import waits_for_maintenance
@@ -22,7 +22,6 @@ from rpiomega.remote.report import node_list
 OFFLINE_CHECKS = ("unreachable", "busy", "node", "swarm", "consul", "salt-minion", "salt-master", "monitoring", "pool")
 OUTAGES = ("unreachable", "busy", "node", "link")  # the checks that report an offline node
 NEED_QUORUM = ("swarm-quorum", "consul-quorum", "swarm", "consul")  # the checks that fail while most managers are off
-CERTIFICATE_WARNING = 14 * 86400  # seconds before its expiry
 
 
 def evaluate(cluster: ClusterView) -> list[Finding]:
@@ -34,6 +33,7 @@ def evaluate(cluster: ClusterView) -> list[Finding]:
         *_site_file(cluster),
         *_formula(cluster),
         *_certificate(cluster),
+        *_ingress_address(cluster),
         *_split_swarm(cluster),
         *_swarm_init(cluster),
         *_quorums(cluster),
@@ -41,7 +41,7 @@ def evaluate(cluster: ClusterView) -> list[Finding]:
         *_unfinished_joins(cluster),
         *services.check(cluster),
         *replication.check(cluster),
-        *backup_targets.check(cluster.site, cluster.backups),
+        *backup_targets.check(cluster.site, cluster.backups, list(filter(cluster.may_be_lost, cluster.switched_off))),
     ]
     for name in cluster.facts:
         findings += _node(cluster, name)
@@ -91,8 +91,7 @@ def _with_causes(findings: list[Finding], offline: Collection[str]) -> list[Find
 def _node(cluster: ClusterView, name: str) -> Iterator[Finding]:
     """Yield the findings of one node, except those that only follow from a missing bootstrap or apply."""
     facts = cluster.facts[name]
-    # Warnings about file systems are left to `rpiomega doctor`.
-    yield from (finding for finding in storage.file_systems(name, facts.file_systems) if finding.severity == "error")
+    yield from storage.file_systems(name, facts.file_systems, backup_targets.disk_of(cluster.site, name))
     if facts.blank:
         return
     yield from _salt_services(cluster, name)
@@ -229,11 +228,21 @@ def _certificate(cluster: ClusterView) -> Iterator[Finding]:
     hint = "rpiomega certificate"
     if not record.expires:
         yield Finding(master, "certificate", "warning", f"there is no certificate for {names} yet", hint)
-    elif record.renewal_error or record.expires < cluster.now + CERTIFICATE_WARNING:
+    elif record.renewal_error or certificates.expires_soon(record.expires, cluster.now):
         day = time.strftime("%Y-%m-%d", time.localtime(record.expires))
-        cause = record.renewal_error or "rpiomega-acme.timer has not run"
+        cause = record.renewal_error or "no attempt has failed, so rpiomega-acme.timer has probably not run"
         message = f"the certificate for {names}, valid until {day}, was not renewed: {cause}"
         yield Finding(master, "certificate", "error" if record.expires < cluster.now else "warning", message, hint)
+
+
+def _ingress_address(cluster: ClusterView) -> Iterator[Finding]:
+    """Yield a finding if several managers hold the address. VRRP has no quorum: each side of a partition takes it."""
+    holders = [node.name for node in cluster.site.managers if cluster.facts.get(node.name, ClusterStatus()).has_ingress]
+    if len(holders) > 1:
+        address = cluster.site.ingress.address
+        message = f"{' and '.join(holders)} hold the ingress address {address}, so some devices may not reach the apps"
+        hint = "unless it was just moving, they probably cannot hear each other: `rpiomega help names partitions`"
+        yield Finding(holders[0], "ingress-address", "warning", message, hint)
 
 
 def _split_swarm(cluster: ClusterView) -> Iterator[Finding]:

@@ -42,7 +42,7 @@ def _without_instance(cluster: ClusterView, name: str) -> Iterator[Finding]:
         error = cluster.provider_errors[cloud.provider]
         yield Finding(name, "instance", "warning", f"cannot find its instance: {error.message}", error.hint)
     else:
-        message = "its instance has ended: the lifetime is over, or the provider has reclaimed it"
+        message = "its instance has ended: probably its lifetime is over, or the provider has reclaimed it"
         yield Finding(name, "instance", "warning", message, hint)
 
 

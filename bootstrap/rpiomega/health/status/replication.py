@@ -7,13 +7,14 @@ from dataclasses import replace
 
 from omega.apps.node import replicas
 from omega.apps.node.replicas import Loss, PoolState, ReplicaState
-from omega.core import layout
+from omega.core import layout, limits
+from rpiomega.health.doctor import storage
 from rpiomega.health.finding import Finding
 from rpiomega.health.status.view import ClusterView
 from rpiomega.remote.report import short_age
 
 RECENT = 86400  # seconds for which a failover is reported
-GUIDE = "see `rpiomega help replication troubleshooting`"
+GUIDE = storage.REPLICATION_GUIDE
 
 
 def pools_of(cluster: ClusterView) -> dict[str, PoolState]:
@@ -31,11 +32,7 @@ def check(cluster: ClusterView) -> Iterator[Finding]:
     """Yield the findings of the pools, then those of the apps."""
     pools = pools_of(cluster)
     for node, pool in pools.items():
-        if pool.problem:
-            yield Finding(node, "pool", "error", f"it takes no part in replication: {pool.problem}", GUIDE)
-        elif pool.used > replicas.FULL:
-            hint = "delete files of a replicated app, or increase `replication.size` and run rpiomega apply"
-            yield Finding(node, "pool-full", "warning", f"its pool is {pool.used:.0%} full", hint)
+        yield from storage.pool(node, pool)
         for app, name in [(app, name) for app, state in pool.apps.items() for name in state.kept]:
             path = f"{layout.POOL}/{app}/{name}"
             hint = f"see `rpiomega help replication kept-snapshots`; to delete them: rpiomega kept rm {app} {name}"
@@ -59,7 +56,7 @@ def _running(app: str, state: ReplicaState) -> Iterator[Finding]:
     age = state.copy_age
     if not state.standby:
         yield Finding(state.primary, "replica-standby", "warning", f"{app} has no standby{cause}", GUIDE)
-    elif state.problem or (age or 0) > replicas.MAX_LAG:
+    elif state.problem or (age or 0) > limits.COPY_AGE:
         copied = f"was last copied {short_age(age)} ago" if age is not None else "is not being copied"
         yield Finding(state.primary, "replica-behind", "warning", f"{app} {copied}{cause}", GUIDE)
 
@@ -84,8 +81,8 @@ def _loss_hint(app: str, loss: Loss, former: PoolState | None) -> str:
     if not former or former.problem:
         return loss.hint(app)
     if former.apps.get(app, ReplicaState()).kept:
-        return f"to get them: rpiomega kept ls {app}"
-    return f"{loss.node} lists no snapshot with them; if it has only just returned: rpiomega kept ls {app}"
+        return f"{loss.node} has kept writes: rpiomega kept ls {app}"
+    return f"{loss.node} lists no such changes so far; once it works again: rpiomega kept ls {app}"
 
 
 def forecast(cluster: ClusterView, app: str) -> str:

@@ -67,8 +67,10 @@ def _no_answer(cluster: ClusterView, name: str, service: Service) -> Finding:
     nodes = [node.name for node in cluster.nodes_of(service)] or [cluster.reporting_manager]
     message = f"{name} is down: it runs, but does not answer at {service.silent}"
     hint = f"rpiomega logs {name}, then rpiomega restart {name}"
-    # While a node is offline, the likely cause is a task or a database on that node.
-    return Finding(nodes[0], "service", "error", message, hint, min(cluster.unreachable, default=""))
+    offline = min(cluster.unreachable, default="")
+    if offline:
+        message += f"; it may need a task or a database on {offline}"
+    return Finding(nodes[0], "service", "error", message, hint, offline)
 
 
 def _app_services(cluster: ClusterView, name: str, service: Service) -> Iterator[Finding]:
@@ -130,7 +132,7 @@ def _unsupervised_apps(cluster: ClusterView) -> Iterator[Finding]:
     for node, facts in cluster.facts.items():
         for name, app in facts.apps.items():
             if name not in cluster.services and not app.is_busy and (app.phase or app.count_running(app.services)):
-                message = f"{name} has no supervisor: its deployment or its removal has not finished"
+                message = f"{name} has no supervisor: its deployment or its removal was probably interrupted"
                 hint = f"in its project's folder: rpiomega deploy; to remove it after that: rpiomega rm {name}"
                 yield Finding(node, "service", "warning", message, hint)
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 from omega.apps.state import AppState
 from omega.core import quorum, rfc3339
 from omega.core.errors import ClassifiedFailure
-from rpiomega.errors import NodeError, is_busy
+from rpiomega.errors import NodeError, is_busy, is_silent
 from rpiomega.node.backup import BackupState
 from rpiomega.node.steps.alerts import MonitoringHealth
 from rpiomega.node.steps.cluster import ClusterStatus, ConsulMember, ConsulStatus, Published, SwarmNode
@@ -98,7 +98,7 @@ class ClusterView:
     @property
     def switched_off(self) -> list[str]:
         """Return those of `unreachable` that do not answer at all, unlike a node that refuses the login."""
-        return [name for name, error in self.unreachable.items() if error.kind in ("unreachable", "silent")]
+        return [name for name, error in self.unreachable.items() if is_silent(error)]
 
     @property
     def managers_known(self) -> bool:

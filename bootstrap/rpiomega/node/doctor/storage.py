@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import contextlib
+import functools
 import os
+import re
 import statistics
 import tempfile
 import time
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
 from typing import Optional
 
-from omega.core import layout, mounts
+from omega.core import layout, limits, mount_health, mounts
 from rpiomega.node.board import Board
 
 FOLDERS = ("/", "/etc", "/var", layout.DEFAULT_DOCKER_ROOT, layout.DEFAULT_CONTAINERD_ROOT, "/boot", "/boot/firmware")
@@ -21,12 +24,18 @@ TIMEOUT = 3.0
 
 @dataclass(frozen=True)
 class FileSystem:
-    """`inodes`: the free inodes in percent; None for FAT and btrfs, which do not count them."""
+    """
+    A file system's space.
+
+    :param inodes: the free inodes in percent; None for FAT and btrfs, which do not count them
+    :param is_system: the system or Docker is on it; otherwise it has only the owner's data
+    """
 
     free_mb: int
     total_mb: int
     inodes: Optional[int]
     read_only: bool
+    is_system: bool = True
 
 
 @dataclass(frozen=True)
@@ -49,19 +58,40 @@ def file_systems(board: Board, folders: Sequence[str] = ()) -> dict[str, FileSys
         path = board.path(folder)
         if not os.path.isdir(path):
             continue
-        state = os.statvfs(path)
-        read_only = mounts.is_read_only(path)
-        key = os.stat(path).st_dev, read_only
-        if key in seen:
-            continue
-        seen.add(key)
-        by_path[folder] = FileSystem(
-            free_mb=state.f_bavail * state.f_frsize // 1_000_000,
-            total_mb=state.f_blocks * state.f_frsize // 1_000_000,
-            inodes=round(100 * state.f_favail / state.f_files) if state.f_files else None,
-            read_only=read_only,
-        )
+        state = _measure(path)
+        key = os.stat(path).st_dev, state.read_only
+        if key not in seen:
+            seen.add(key)
+            by_path[folder] = state
+    if board.live:
+        by_path |= dict(_data_disks(list(by_path)))
     return by_path
+
+
+def _data_disks(system_paths: list[str]) -> Iterator[tuple[str, FileSystem]]:
+    """Yield the other file systems that the alert DiskFull watches. `status` reports one that fails with its apps."""
+    table = mounts.table()
+    points = [mounts.mount_point(os.path.realpath(path), table) for path in system_paths]
+    seen = {table[point].device for point in (*points, layout.POOL) if point in table}
+    for point, mount in sorted(table.items()):
+        is_ignored = re.search(limits.IGNORED_FILE_SYSTEMS, mount.kind) or re.search(limits.IGNORED_MOUNT_POINTS, point)
+        if is_ignored or mount.device in seen:
+            continue
+        seen.add(mount.device)
+        with contextlib.suppress(OSError):
+            state = mount_health.call_with_timeout((__name__, point), functools.partial(_measure, point), TIMEOUT)
+            if state and state.total_mb:
+                yield point, replace(state, is_system=False)
+
+
+def _measure(path: str) -> FileSystem:
+    state = os.statvfs(path)
+    return FileSystem(
+        free_mb=state.f_bavail * state.f_frsize // 1_000_000,
+        total_mb=state.f_blocks * state.f_frsize // 1_000_000,
+        inodes=round(100 * state.f_favail / state.f_files) if state.f_files else None,
+        read_only=mounts.is_read_only(path),
+    )
 
 
 def write_latency(board: Board) -> WriteLatency:

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import platform
 import re
 import socket
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Optional
 from urllib.parse import urlsplit
 
-from omega.core import apt_sources
+from omega.core import apt_sources, throttling
 from rpiomega.node import usage
 from rpiomega.node.board import Board
 from rpiomega.node.steps.clock import Clock
@@ -43,7 +45,7 @@ class BootFacts:
 
 @dataclass(frozen=True)
 class PowerFacts:
-    """The firmware's throttling bits (0 without such a firmware), and the CPU temperature (None without a sensor)."""
+    """The firmware's throttling bits (0 without such a firmware), and the temperature (None without a sensor)."""
 
     throttled: int
     celsius: Optional[float]
@@ -71,7 +73,13 @@ def power(board: Board) -> PowerFacts:
     """Return the throttling bits and the temperature."""
     output = board.shell.run(["vcgencmd", "get_throttled"]).output if board.has("vcgencmd") else ""
     throttled = re.search(r"throttled=(0x[0-9a-fA-F]+)", output)
-    return PowerFacts(int(throttled[1], 16) if throttled else 0, usage.temperature(board))
+    mask = 0
+    if throttled:
+        mask = int(throttled[1], 16)
+    else:
+        with contextlib.suppress(OSError, ValueError):
+            mask = throttling.under_voltage_alarm(Path(board.path("/sys"))) or 0
+    return PowerFacts(mask, usage.temperature(board))
 
 
 def clock(board: Board) -> ClockFacts:

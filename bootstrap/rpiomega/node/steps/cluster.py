@@ -15,7 +15,7 @@ from omega.apps.naming import APP_LABEL
 from omega.apps.node import crashes, inspection, replicas, runtime
 from omega.apps.node.crashes import Crashes
 from omega.apps.state import AppState
-from omega.core import dockerd, events, layout, mounts, remote_placement, service_data
+from omega.core import arp, dockerd, events, layout, mounts, remote_placement, service_data
 from omega.core.schema import Keys, Name
 from omega.master.unattended import journal
 from omega.master.unattended.notices import Notice
@@ -118,6 +118,7 @@ class ClusterStatus:
     :param anonymous: service -> container paths of its non-empty anonymous volumes
     :param apps: the apps on this node
     :param lacks_supervisor_image: so no app can start on this node
+    :param has_ingress: it holds the ingress address
     :param pool: its status of replication
     :param absent_disks: the mount points of /etc/fstab that are not mounted
     :param memory: app, stack or single service -> the bytes that its containers use on this node
@@ -144,6 +145,7 @@ class ClusterStatus:
     anonymous: dict[str, list[str]] = field(default_factory=dict)
     apps: dict[Name, AppState] = field(default_factory=dict)
     lacks_supervisor_image: bool = False
+    has_ingress: bool = False
     crashes: Crashes = field(default_factory=Crashes)
     pool: Optional[replicas.PoolState] = None
     absent_disks: list[str] = field(default_factory=list)
@@ -188,6 +190,7 @@ def read_cluster_status(board: Board, ingress: str = "") -> ClusterStatus:
         **(_apps() if info and board.live else {}),
         log=events.read(board.path(events.PATH)),
         update_problems=journal.open_problems() if board.live else [],
+        has_ingress=bool(ingress) and board.live and arp.is_own_address(ingress),
         pool=replicas.read_status() if board.live else None,
         busy=api.busy_daemon(board),  # after all queries
     )

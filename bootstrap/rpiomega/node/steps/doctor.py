@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import contextlib
+import json
+import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
-from typing import Annotated, Any
+from typing import Annotated, Any, Optional
 
-from omega.apps.node import requirements
+from omega.apps.node import replicas, requirements
 from omega.apps.node.requirements import Fault
-from omega.core.schema import Ipv4Address, Keys, Name
+from omega.core import layout
+from omega.core.schema import Ipv4Address, Keys, Name, Timestamp
+from omega.monitoring import certificates
 from omega.swarm import overlay_mtu
 from omega.swarm.overlay_mtu import OversizedNetwork
 from rpiomega.node import api, salt_config
@@ -29,6 +34,7 @@ class BoardFacts:
     """The result of `examine_board`. The functions in `rpiomega.node.doctor` describe the values.
 
     :param container: whether the board is a container, which has its host's kernel and clock
+    :param certificates: {kind: its earliest expiry}
     """
 
     container: bool
@@ -50,6 +56,8 @@ class BoardFacts:
     unsafe_master_settings: list[str]
     oversized_networks: list[OversizedNetwork] = field(default_factory=list)
     app_faults: dict[Name, Fault] = field(default_factory=dict)
+    pool: Optional[replicas.PoolState] = None
+    certificates: dict[str, Timestamp] = field(default_factory=dict)
 
 
 def examine_board(board: Board, apt_proxy: str, remote_nodes: list[str], tunnel_mtu: int) -> BoardFacts:
@@ -68,7 +76,7 @@ def examine_board(board: Board, apt_proxy: str, remote_nodes: list[str], tunnel_
         memory_mb=system.memory_mb(),
         power=system.power(board),
         clock=system.clock(board),
-        file_systems=storage.file_systems(board),
+        file_systems=storage.file_systems(board, [_docker_root(board)]),
         latency=storage.write_latency(board),
         dns_error=system.dns_error(board, apt_proxy),
         vxlan_error=system.vxlan_error(board),
@@ -79,7 +87,24 @@ def examine_board(board: Board, apt_proxy: str, remote_nodes: list[str], tunnel_
         unsafe_master_settings=salt_config.unsafe_master_settings(board),
         oversized_networks=_oversized_networks(board, remote_nodes, tunnel_mtu),
         app_faults=requirements.faults() if board.live else {},
+        pool=replicas.read_status() if board.live else None,
+        certificates=_certificates() if board.live else {},
     )
+
+
+def _certificates() -> dict[str, float]:
+    """Return the expiries up to the first unreadable file, like the metrics."""
+    found: dict[str, float] = {}
+    with contextlib.suppress(OSError, ValueError, LookupError, subprocess.SubprocessError):
+        found.update(certificates.expiries())
+    return found
+
+
+def _docker_root(board: Board) -> str:
+    """Read the file, because dockerd may be what hangs."""
+    with contextlib.suppress(ValueError):
+        return str(json.loads(board.read(layout.DOCKER_CONFIG) or "{}").get("data-root", layout.DEFAULT_DOCKER_ROOT))
+    return layout.DEFAULT_DOCKER_ROOT
 
 
 def _oversized_networks(board: Board, remote_nodes: list[str], tunnel_mtu: int) -> list[OversizedNetwork]:

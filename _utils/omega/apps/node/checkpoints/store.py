@@ -22,7 +22,7 @@ from omega.apps.node.checkpoints import aside, backends, scope
 from omega.apps.node.checkpoints.model import ASIDE, BACKUP, DISPLACED, FAILED, INCOMING, POOL, UPDATE, Checkpoint
 from omega.apps.node.runtime import App
 from omega.apps.trees import Tree
-from omega.core import events, files, mounts, schema
+from omega.core import events, files, limits, mounts, schema
 from omega.core.errors import Failure
 from omega.core.service_data import within
 
@@ -297,7 +297,7 @@ def expire() -> None:
 def _is_in_the_way(checkpoint: Checkpoint) -> bool:
     if checkpoint.kind == BACKUP or checkpoint.reason not in (UPDATE, FAILED):
         return False
-    if checkpoint.kind == POOL and (pool := replicas.read_status()) and pool.used > replicas.FULL:
+    if checkpoint.kind == POOL and (pool := replicas.read_status()) and pool.used > limits.POOL_USED_RATIO:
         return True
     return files.free_bytes(checkpoint.location) < MIN_FREE
 

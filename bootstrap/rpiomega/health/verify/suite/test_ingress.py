@@ -2,6 +2,8 @@
 
 import pytest
 
+from omega.core import limits
+
 SECONDS_PER_DAY = 86400
 HTTP_STATUS = """
 import http.client, socket, sys
@@ -53,5 +55,5 @@ def test_the_certificate_of_the_domain_is_valid_for_two_more_weeks(host, ingress
     fetch = "timeout 60 openssl s_client -connect 127.0.0.1:443 -servername %s </dev/null"
     subject = host.run(f"{fetch} | openssl x509 -noout -checkhost %s", name, name).stdout
     assert "does match" in subject, f"Traefik has no certificate for *.{ingress['domain']}"
-    expiry = host.run(f"{fetch} | openssl x509 -noout -checkend {14 * SECONDS_PER_DAY}", name)
-    assert expiry.rc == 0, "the certificate expires within 14 days"
+    expiry = host.run(f"{fetch} | openssl x509 -noout -checkend {limits.CERTIFICATE_DAYS * SECONDS_PER_DAY}", name)
+    assert expiry.rc == 0, f"the certificate expires within {limits.CERTIFICATE_DAYS} days"
