@@ -204,16 +204,19 @@ class Readiness:
         lacking = [port for port in closed if port.service == name]
         if lacking and not any(page.service == name for page in self._pages):
             return _describe_closed(lacking[0])
+        return "" if self._has_settled(name, container, address, bool(routed)) else "starting"
 
+    def _has_settled(self, name: str, container: dict[str, Any], address: str, is_routed: bool) -> bool:
+        """Return whether a service without a health check has run for long enough."""
         exposed = tcp_ports(container["Config"]) if address else []
-        if not routed and not any(_accepts(address, port) for port in exposed):
+        if not is_routed and not any(_accepts(address, port) for port in exposed):
             min_age = self._settle_time(name)
-        elif network == "host" or container["RestartCount"]:
+        elif self._version.endpoint(name)[1] == "host" or container["RestartCount"]:
             min_age = SETTLE_TIME_LISTENING
         else:
-            return ""
+            return True
         age = time.time() - rfc3339.seconds(container["State"]["StartedAt"])
-        return "" if age > min_age else "starting"
+        return age > min_age
 
     def _settle_time(self, name: str) -> float:
         ports = self._version.services[name].get("ports", [])
