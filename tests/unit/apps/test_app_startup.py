@@ -9,11 +9,11 @@ import time
 import pytest
 from simulated_docker import STATUS, SimulatedNode, version_of
 
-from omega.apps.node import activity, control, journal, logs, recovery, release, sockets
+from omega.apps.node import activity, control, journal, logs, readiness, recovery, release, sockets
 from omega.apps.node.activity import ContainerUsage
 from omega.apps.node.release import Activation, ReleaseOptions
 from omega.apps.node.runtime import App
-from omega.apps.version import Forward
+from omega.apps.version import Forward, WebPort
 from omega.core import job, rpc, timer, urls
 from omega.core.errors import Cancelled
 
@@ -163,6 +163,12 @@ def test_a_port_must_open_again_unless_the_version_is_at_work(node, broker, unat
     assert node.running == {"db", running}
     assert node.now >= TIMEOUT
     assert ("1883/tcp" in error) != (unattended and running == "new")
+
+
+def test_a_page_whose_port_stays_closed_is_rolled_back(node, broker, monkeypatch):
+    monkeypatch.setattr(readiness, "working_pages", lambda *_: [WebPort("web", 1883)])
+    update(node, "new", **broker)
+    assert node.running == {"db", "old"}
 
 
 def test_a_port_may_open_a_while_after_a_long_start(node, broker, monkeypatch):

@@ -152,7 +152,7 @@ class Readiness:
             symptom = min(_symptom(name, states[name].state, closed) for name in problems)
             raise NotReady("; ".join(f"{name}: {problem}" for name, problem in sorted(problems.items())), symptom)
         self._send_requests(containers, listeners)
-        self._require_pages()
+        self._require_pages(closed)
         self._require_ports(closed or self._silent, containers)
         return True
 
@@ -174,8 +174,8 @@ class Readiness:
         status = f"{missing[0].service}: {_describe_closed(missing[0])}"
         raise NotReady(status, Symptom.INCOMPLETE if has_started else Symptom.UNWELL)
 
-    def _require_pages(self) -> None:
-        symptoms = {NO_ANSWER: Symptom.STARTING, "status 500": Symptom.BROKEN}
+    def _require_pages(self, closed: list[Port]) -> None:
+        symptoms = {NO_ANSWER: Symptom.UNWELL if closed else Symptom.STARTING, "status 500": Symptom.BROKEN}
         for page, answer in self._answers.items():
             if not answer.ok:
                 status = f"{page.service}: {answer.detail} on port {page.port}"
