@@ -4,19 +4,22 @@ import contextlib
 import dataclasses
 import json
 import os
+import pathlib
 import random
 import shutil
 import socket
 import subprocess
 import sys
+import tempfile
 
 import backup_master
+import pytest
 import restic_program
 import restic_repository
 
 from omega.backup import config_files, run, settings
 from omega.core.polling import until
-from omega.repository import backup_disk, restic
+from omega.repository import backup_disk, backup_targets, restic
 from omega.secrets.store import Store
 from rpiomega.backup import phrase
 from rpiomega.node.board import Board
@@ -130,3 +133,22 @@ def file_system(folder):
         yield folder / "mounted", shutil.copy(restic_program.server_path(), folder)
     finally:
         subprocess.run(["umount", "--lazy", folder / "mounted"], check=True)
+
+
+@pytest.fixture
+def site(tmp_path, monkeypatch):
+    """The disk is mounted and served, and has the repositories of both nodes. Tests import it by assignment."""
+    if os.geteuid():
+        pytest.skip("mounting a disk needs root")
+    monkeypatch.setattr(backup_targets, "CONNECT_TIMEOUT", 0.1)
+    with tempfile.TemporaryDirectory() as folder, file_system(pathlib.Path(folder)) as (medium, program):
+        site = DiskSite(tmp_path, medium, program)
+        try:
+            site.serve()
+            site.plug()
+            site.create_repository("pi1")
+            site.create_repository("pi2")
+            yield site
+        finally:
+            site.stop()
+            subprocess.run(["umount", "--quiet", "--lazy", site.disk], check=False)

@@ -14,7 +14,7 @@ from dataclasses import asdict, replace
 from typing import TYPE_CHECKING, Any
 
 from omega.backup import facts as node_facts
-from omega.backup import inventory, plan, quiesce, releases, save, state
+from omega.backup import inventory, plan, quiesce, releases, repair, save, state
 from omega.backup.groups import BackupGroup, BackupPlan
 from omega.backup.lock import run_lock
 from omega.backup.progress import Progress
@@ -52,6 +52,8 @@ def run(
 ) -> dict[str, Any]:
     """Back up this node to each target. Return the report, which is also stored as `last` in state.json.
 
+    The master also repairs the repositories of all nodes on the disk.
+
     :param only: names of the groups to save; empty for all
     :param consul_snapshot: writes a Consul snapshot into the given directory
     :param synchronised: returns whether the clock is synchronized, or None if that is unknown
@@ -65,7 +67,10 @@ def run(
         state.record_start(dirs.state_file, run_id, {item.target: item.url for item in targets})
         _ping(settings, "/start")
         reports = {item.target: _new_report(run_id) for item in targets}
+        repairable = repair.repairable(dirs, repository)
         try:
+            if settings.node in repairable:
+                repair.attempt(repairable.pop(settings.node))
             for item in targets:
                 context = save.RunContext(run_id, settings, dirs, with_key_hint(item, dirs), Progress(dirs.progress))
                 with _recorded(context, reports[item.target], all_groups=not only):
@@ -77,6 +82,8 @@ def run(
         for item in reversed(targets):  # the node's `stored` is that of the nearest
             if any(group["ok"] for group in reports[item.target]["groups"]):
                 _record_repository_facts(dirs, settings, with_key_hint(item, dirs))
+        for other in repairable.values():  # last, so that no other node can delay the master's backup
+            repair.attempt(other)
         return report
 
 

@@ -98,6 +98,8 @@ DISK_HINTS = {  # for a repository on the backup disk
     "denied": "the disk's server does not know this login: run `rpiomega apply`",
     "unreachable": f"check that the disk is mounted on its node, and see {_SERVER_LOG} there",
     "busy": f"the disk may be failing or read-only: see `dmesg` and {_SERVER_LOG} on its node",
+    "damaged": "each backup of the master repairs the disk's repositories: run `rpiomega backup now`, and again if "
+    "another node has failed; if that does not help, see `rpiomega help backup damaged`",
     "no_space": "check the free space on the backup disk and in /var/cache/rpiomega with `df -h`",
 }
 
@@ -132,7 +134,7 @@ def classify(code: int, lines: list[str], events: list[dict[str, Any]]) -> Resti
 def _unreadable(events: list[dict[str, Any]], cause: str) -> ResticError | None:
     """Return the error for an incomplete snapshot; None if it lacks only files that have vanished."""
     errors = [event for event in events if event.get("message_type") == "error"]
-    items = [str(event.get("item", "")) for event in errors if not has_vanished(event)]
+    items = [str(event.get("item", "")) for event in errors if not (has_vanished(event) or _was_read_again(event))]
     if errors and not items:
         return None
     failed = _abbreviate([item for item in items if item]) or cause
@@ -142,6 +144,11 @@ def _unreadable(events: list[dict[str, Any]], cause: str) -> ResticError | None:
 def has_vanished(event: dict[str, Any]) -> bool:
     """Return whether an event only says that a file or directory was deleted while `restic backup` was reading it."""
     return event.get("during") == "archival" and _event_message(event).endswith(": no such file or directory")
+
+
+def _was_read_again(event: dict[str, Any]) -> bool:
+    """Return whether an event only says that the parent snapshot has lost data. The new one is complete."""
+    return bool(re.search(r"\btree \w+ is not known; |; storing the file again$", _event_message(event)))
 
 
 def lock_refused(message: str) -> bool:

@@ -6,7 +6,6 @@ import json
 import os
 import pathlib
 import subprocess
-import tempfile
 import time
 from types import SimpleNamespace
 
@@ -24,7 +23,7 @@ from omega.apps.trees import Tree
 from omega.backup import history, repositories, retention, state
 from omega.backup.disk_retention import DiskRetention
 from omega.core import layout
-from omega.repository import backup_disk, backup_targets, disk_health, recovery_kit, restic
+from omega.repository import backup_disk, disk_health, recovery_kit, restic
 from omega.repository.backup_disk import DiskLocation
 from omega.repository.errors import ResticError
 from omega.restore import file as restore_file
@@ -43,25 +42,7 @@ from rpiomega_lab.state import FAST_KEY_EXCHANGE
 DAY = 86400
 ROW = SimpleNamespace(name="pi2", start=lambda _step: None, log=lambda _line: None, event=lambda _event: None)
 DEAD_BUCKET = "http://127.0.0.1:1"
-
-
-@pytest.fixture
-def site(tmp_path, monkeypatch):
-    """The disk is mounted and served, and has the repositories of both nodes."""
-    if os.geteuid():
-        pytest.skip("mounting a disk needs root")
-    monkeypatch.setattr(backup_targets, "CONNECT_TIMEOUT", 0.1)
-    with tempfile.TemporaryDirectory() as folder, disk_site.file_system(pathlib.Path(folder)) as (medium, program):
-        site = disk_site.DiskSite(tmp_path, medium, program)
-        try:
-            site.serve()
-            site.plug()
-            site.create_repository("pi1")
-            site.create_repository("pi2")
-            yield site
-        finally:
-            site.stop()
-            subprocess.run(["umount", "--quiet", "--lazy", site.disk], check=False)
+site = disk_site.site
 
 
 @pytest.fixture
