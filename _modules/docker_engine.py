@@ -1,7 +1,7 @@
 """Maintain this node's Docker Engine."""
 
+from omega.apps.node.images import unused
 from omega.core import execution
-from omega.docker import engine, unused
 
 
 def __virtual__():
@@ -9,7 +9,7 @@ def __virtual__():
 
 
 @execution.errors
-def prune_images(days=30, test=False, base_url=engine.SOCKET):
+def prune_images(days=30, test=False):
     """
     Remove images that no container on this node has used for some days.
 
@@ -17,7 +17,6 @@ def prune_images(days=30, test=False, base_url=engine.SOCKET):
 
     :param days: days without use after which an image is removed; 0 removes all unused images
     :param test: only report what would be removed
-    :param base_url: the engine's socket
     :return: dict: removed (names), mb (their size), kept ({name: reason}), unused (number of unused images that are too
         recent)
     :raises CommandExecutionError: the engine is unreachable
@@ -28,4 +27,4 @@ def prune_images(days=30, test=False, base_url=engine.SOCKET):
 
         salt rpiomega-3 docker_engine.prune_images days=0 test=True
     """
-    return unused.prune(engine.connect(base_url), days, test)
+    return unused.prune(days, test)

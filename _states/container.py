@@ -6,7 +6,8 @@ Salt 3008 has no Docker states, and those of earlier releases could not predict 
 
 import os
 
-from omega.apps.node.images import image_pull
+from omega.apps.node.images import durable_pull, image_pull
+from omega.core.errors import Failure
 from omega.docker import containers, engine, image_archive
 
 
@@ -37,17 +38,22 @@ def image_present(name, archive=None):
     except engine.EngineError as error:
         return containers.no_engine(name, error, {name: "load" if archive else "pull"}, __opts__["test"])
     action = "loaded" if archive else "pulled"
+
+    def fetch(image):
+        if archive and image == name:
+            _load(client, name, archive)
+        else:
+            _pull(client, image)
+
     try:
-        if containers.image(client, name):
+        if containers.image(client, name) and not durable_pull.is_pending(name):
             return ret
         if __opts__["test"]:
             comment = f"{name} would be {action}" + (f" from {archive}" if archive else "")
             return {**ret, "result": None, "changes": {name: action}, "comment": comment}
-        problem = _load(client, name, archive) if archive else _pull(client, name)
-    except engine.EngineError as error:
-        problem = str(error)
-    if problem:
-        return {**ret, "result": False, "comment": problem}
+        durable_pull.pull(name, fetch)
+    except (Failure, OSError) as error:
+        return {**ret, "result": False, "comment": str(error)}
     return {**ret, "changes": {name: action}, "comment": f"{name} {action}"}
 
 
@@ -114,15 +120,15 @@ def absent(name, stop_timeout=20):
 def _load(client, name, archive):
     path = __salt__["cp.cache_file"](archive)
     if not path or not os.path.exists(path):
-        return f"{name}: {archive} was not found on the master: run `rpiomega bootstrap` for the master again"
+        raise Failure(f"{archive} was not found on the master: run `rpiomega bootstrap` for the master again", "", name)
     if problem := image_archive.mismatch(path, __grains__["osarch"]):
-        return f"{name}: {archive} {problem}: {image_archive.hint(__grains__['osarch'])}"
+        raise Failure(f"{archive} {problem}: {image_archive.hint(__grains__['osarch'])}", "", name)
     hint = "recreate the archive with `docker save`, and check `df` on this node"
     with engine.api_errors(f"{name}: {archive} cannot be loaded", hint), open(path, "rb") as file:
         client.images.load(file)
     if not containers.image(client, name):
-        return f"{name}: {archive} contains another image: check consul.image and consul.archive in the site file"
-    return None
+        hint = "check consul.image and consul.archive in the site file"
+        raise Failure(f"{archive} contains another image", hint, name)
 
 
 def _pull(client, name):

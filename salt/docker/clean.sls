@@ -11,6 +11,10 @@ docker.clean.schedule:
     - name: rpiomega-images
 {% endif %}
 
+docker.clean.images:
+  file.absent:
+    - name: /etc/rpiomega/keep-images
+
 docker.clean.drop_ins:
   file.absent:
     - names:

@@ -17,3 +17,15 @@ docker.images:
   schedule.absent:
     - name: rpiomega-images
 {% endif %}
+
+{#- Otherwise a deployment that lacks space removes unused images: see omega.apps.node.images.unused. #}
+docker.images.keep:
+{% if docker.unused_images %}
+  file.absent:
+    - name: /etc/rpiomega/keep-images
+{% else %}
+  file.managed:
+    - name: /etc/rpiomega/keep-images
+    - makedirs: True
+    - contents: '# Written by rpiomega for `docker.unused_images: 0`.'
+{% endif %}

@@ -389,6 +389,9 @@ class SimulatedCluster(Cluster):
         node.images.update(version.images)
         return self.images_inspect(node, version.images, {})
 
+    def unused_free_space(self, node, needed):
+        return 0
+
     def images_check_space(self, node, images, logins):
         pass
 

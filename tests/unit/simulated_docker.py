@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 from omega.apps import naming
 from omega.apps.node import journal, lease, local_names, logs, preflight, readiness, replicas, runtime
-from omega.apps.node.images import registry
+from omega.apps.node.images import durable_pull, registry
 from omega.apps.node.runtime import App, AppError
 from omega.apps.version import AppVersion, keep_in_folder
 from omega.core import events, files, layout, mounts, service_data
@@ -60,6 +60,8 @@ class SimulatedNode:
             "APP_REQUIREMENTS",
             "APP_FAULTS",
             "POOL",
+            "PULLS",
+            "RUNNING_PULLS",
             "REPLACED",
         ):
             (root / name).mkdir()
@@ -80,6 +82,7 @@ class SimulatedNode:
         monkeypatch.setattr(layout, "BACKUP_FOLDER", str(root / "backup-folder"))
         monkeypatch.setattr(layout, "BACKUP_SETTINGS", str(root / "backup.json"))
         monkeypatch.setattr("os.sync", lambda: None)
+        monkeypatch.setattr(durable_pull, "_sync", lambda: None)
         monkeypatch.setattr("os.fsync", lambda descriptor: None)
         monkeypatch.setattr(runtime.local_api, "request", self._request)
         monkeypatch.setattr(registry, "own_logins", dict)

@@ -30,6 +30,7 @@ FUNCTIONS = (
     "omega.apps.node.images.images.pull",
     "omega.apps.node.images.images.read_logins",
     "omega.apps.node.images.images.resolve",
+    "omega.apps.node.images.unused.free_space",
     "omega.apps.node.images.update_check.observe",
     "omega.apps.node.inspection.states",
     "omega.apps.node.kept.count_returnable",

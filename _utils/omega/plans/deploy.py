@@ -9,7 +9,7 @@ from pathlib import Path
 from omega.apps import memory, mounts, naming, ownership
 from omega.apps.memory import MemoryDemand
 from omega.apps.node import control, replicas, storage
-from omega.apps.node.checkpoints import libraries, proposals
+from omega.apps.node.checkpoints import libraries
 from omega.apps.node.checkpoints.model import Proposal
 from omega.apps.node.images import image_versions, images
 from omega.apps.node.images.images import ImageFacts
@@ -24,6 +24,7 @@ from omega.core.service_data import within
 from omega.plans.attempt import Attempt, add_data, data_path_questions
 from omega.plans.base import Operation, Plan, Question
 from omega.plans.cluster import Cluster, SiteFacts
+from omega.plans.facts import propose_checkpoint
 from omega.plans.operations import RELEASE_INTERRUPTED, AssignNode, NameSearch, Release
 from omega.repository import backup_disk
 
@@ -88,7 +89,7 @@ def with_proposal(cluster: Cluster, facts: DeployFacts) -> DeployFacts:
     """Return the facts with the node's way to save the data, if the deployment is an update."""
     if not facts.is_update or not facts.with_backup:
         return facts
-    return replace(facts, proposal=cluster.query(facts.record.node, proposals.for_update, facts.record.app_version))
+    return replace(facts, proposal=propose_checkpoint(cluster, facts.record.node, facts.record.app_version))
 
 
 def read_removed(cluster: Cluster, node: str, app: str, report: NodeReport) -> DeploymentRecord | None:

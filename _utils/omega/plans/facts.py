@@ -8,7 +8,9 @@ from typing import Any
 
 from omega.apps import permissions
 from omega.apps.node import control, journal
-from omega.apps.node.images import images
+from omega.apps.node.checkpoints import proposals
+from omega.apps.node.checkpoints.model import Proposal
+from omega.apps.node.images import images, unused
 from omega.apps.node.images.images import ImageFacts
 from omega.apps.node.images.registry_errors import OTHER, RegistryProblem
 from omega.apps.permissions import Footprint
@@ -91,6 +93,14 @@ def read_images(cluster: Cluster, node: str, version: AppVersion, old: AppVersio
     except Failure as error:
         cluster.warn(f"without --dry-run this is refused: {error}")
     return known | cluster.query(node, images.inspect, version.images, version.logins)
+
+
+def propose_checkpoint(cluster: Cluster, node: str, version: AppVersion) -> Proposal:
+    """Return how a node would save an app's data for an update. If it has no space, it first removes unused images."""
+    proposal = cluster.query(node, proposals.for_update, version)
+    if proposal.problem and not cluster.dry_run and cluster.call(node, unused.free_space, version.images):
+        return cluster.query(node, proposals.for_update, version)
+    return proposal
 
 
 def read_stack_images(cluster: Cluster, replaced: Mapping[str, str]) -> dict[str, ImageFacts]:

@@ -24,7 +24,7 @@ from omega.plans.attempt import Attempt, add_data, describe_fate
 from omega.plans.base import Plan, Question
 from omega.plans.cluster import Cluster
 from omega.plans.deploy import describe_changes
-from omega.plans.facts import read_app_record, read_images, reconcile
+from omega.plans.facts import propose_checkpoint, read_app_record, read_images, reconcile
 from omega.plans.operations import RELEASE_INTERRUPTED, Release
 
 
@@ -150,7 +150,7 @@ def gather_rollback(cluster: Cluster, app: str, request: RollbackRequest) -> Rol
     if checkpoint:
         proposal = cluster.query(node, proposals.for_checkpoint, version, checkpoint.id)
     elif request.with_backup:
-        proposal = cluster.query(node, proposals.for_update, version)
+        proposal = propose_checkpoint(cluster, node, version)
     return RollbackFacts(current, admission.record, entry, known, checkpoint, proposal, admission.questions)
 
 

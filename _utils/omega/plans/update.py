@@ -13,7 +13,6 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 
 from omega.apps.node import control, release
-from omega.apps.node.checkpoints import proposals
 from omega.apps.node.checkpoints.model import Proposal
 from omega.apps.node.images import images, registry_errors
 from omega.apps.node.images.images import ImageFacts
@@ -28,6 +27,7 @@ from omega.plans.cluster import Cluster, SiteFacts
 from omega.plans.facts import (
     ResolvedImages,
     manager_logins,
+    propose_checkpoint,
     read_images,
     read_running_state,
     read_stack_images,
@@ -157,7 +157,7 @@ def prepare_update(cluster: Cluster, facts: UpdateFacts, options: UpdateOptions)
     if not options.with_backup:
         return facts
     # After the pull, because a local checkpoint must fit beside the new images.
-    return replace(facts, proposal=cluster.query(node, proposals.for_update, new))
+    return replace(facts, proposal=propose_checkpoint(cluster, node, new))
 
 
 def gather_stack(

@@ -48,16 +48,14 @@ def _missing_requirements(app: App, version: AppVersion) -> Iterator[str]:
         runtime.restore_supervisor_image()
     except AppError as error:
         yield error.message
-    architecture = engine("GET", "/version")["Arch"]
     for service in version.services.values():
         try:
             app.pull(version, service)
         except AppError as error:
             yield error.message
             continue
-        built_for = runtime.image(service["image"])["Architecture"]
-        if not images.can_run(architecture, built_for) and "platform" not in service:
-            yield f"the image {service['image'].partition('@')[0]} is for {built_for}"
+        if problem := images.foreign_architecture(service):
+            yield f"it cannot run the image {service['image'].partition('@')[0]} ({problem.detail})"
 
 
 def register_requirements() -> None:

@@ -125,6 +125,7 @@ def _ensure_image(client: DockerClient, description: Mapping[str, Any]) -> str:
                 messages = client.api.pull(reference, stream=True, decode=True)
                 if error := image_pull.follow(reference, messages):
                     raise docker.errors.DockerException(error)
+                os.sync()  # Docker does not, and a power cut would leave layers with empty files
     except EngineError:
         if not present(tag):
             raise

@@ -162,6 +162,8 @@ class Builds:
                 export BUILDX_NO_DEFAULT_ATTESTATIONS=1
                 exec {shell("docker", "build", "--force-rm", f"--tag={repository}", *options, "--", source)}
             )
+            # Docker does not sync, and after a power cut each later build would reuse layers with empty files.
+            sync
             image={shell(repository)}:$(docker image inspect --format '{{{{.Id}}}}' {shell(repository)} | cut -c 8-19)
             docker tag {shell(repository)} "$image"
             trap 'docker image rm "$image" >/dev/null' EXIT

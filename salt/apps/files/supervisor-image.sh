@@ -19,4 +19,5 @@ for folder in bin lib lib64 sbin usr; do
     ln -s "/host/$folder" "$root/$folder"
 done
 tar -c -C "$root" . | docker import - "$image" >/dev/null
+sync  # Docker does not, and a power cut would leave a broken image
 echo "changed=yes comment='Created $image'"  # the format of Salt's stateful commands

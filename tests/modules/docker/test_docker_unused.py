@@ -7,8 +7,9 @@ from types import SimpleNamespace
 import pytest
 import tiny_image
 
+from omega.apps.node import runtime
+from omega.apps.node.images import registry, registry_errors, unused
 from omega.core import clock
-from omega.docker import unused
 
 docker = pytest.importorskip("docker")
 DAY = 24 * 3600
@@ -20,16 +21,13 @@ class Api:
     def __init__(self, api, tag):
         self.real, self.tag, self.digests, self.asked, self.offers = api, tag, [], [], True
 
-    def __getattr__(self, name):
-        return getattr(self.real, name)
-
     def images(self):
         return [{**one, "RepoDigests": self.digests} for one in self.real.images(self.tag)]
 
-    def inspect_distribution(self, name, auth_config):
+    def read_manifest(self, name, logins):
         self.asked.append(name)
         if not self.offers:
-            raise docker.errors.NotFound("manifest unknown")
+            raise registry.RegistryError(registry_errors.classify("manifest unknown", name, has_login=False))
 
 
 @pytest.fixture
@@ -37,7 +35,13 @@ def client(monkeypatch):
     real = docker.DockerClient(base_url="unix:///var/run/docker.sock")
     monkeypatch.setattr(clock, "synchronised", lambda: None)
     with tiny_image.on_host(real) as tag:
-        yield SimpleNamespace(api=Api(real.api, tag), tag=tag, containers=real.containers)
+        api = Api(real.api, tag)
+        engine = runtime.engine
+        monkeypatch.setattr(registry, "read_manifest", api.read_manifest)
+        monkeypatch.setattr(
+            runtime, "engine", lambda method, path: api.images() if path == "/images/json" else engine(method, path)
+        )
+        yield SimpleNamespace(api=api, tag=tag, containers=real.containers)
 
 
 @pytest.fixture
@@ -60,14 +64,14 @@ def aged(record, days):
 
 def test_an_image_is_removed_only_after_its_retention_period(client, offered, tmp_path):
     record = tmp_path / "unused.json"
-    first = unused.prune(client, 30, record=str(record))
+    first = unused.prune(30, record=str(record))
     assert (first["removed"], first["unused"]) == ([], 1)
     aged(record, 29)
-    assert unused.prune(client, 30, record=str(record))["removed"] == []
+    assert unused.prune(30, record=str(record))["removed"] == []
     aged(record, 1)
-    assert unused.prune(client, 30, test=True, record=str(record))["removed"] == [client.tag]
+    assert unused.prune(30, test=True, record=str(record))["removed"] == [client.tag]
     assert there(client)
-    assert unused.prune(client, 30, record=str(record))["removed"] == [client.tag]
+    assert unused.prune(30, record=str(record))["removed"] == [client.tag]
     assert not there(client)
     assert offered.asked == offered.digests * 2
     assert json.loads(record.read_text()) == {}
@@ -75,26 +79,26 @@ def test_an_image_is_removed_only_after_its_retention_period(client, offered, tm
 
 def test_a_stopped_container_counts_as_use_and_resets_the_age(client, offered, tmp_path):
     record = tmp_path / "unused.json"
-    unused.prune(client, 30, record=str(record))
+    unused.prune(30, record=str(record))
     aged(record, 31)
     container = client.containers.create(client.tag, entrypoint=["sleep"], command=["1"])
     try:
-        assert unused.prune(client, 30, record=str(record)) == {"removed": [], "mb": 0, "kept": {}, "unused": 0}
+        assert unused.prune(30, record=str(record)) == {"removed": [], "mb": 0, "kept": {}, "unused": 0}
     finally:
         container.remove()
-    assert unused.prune(client, 30, record=str(record))["unused"] == 1, "the days begin when it is unused again"
+    assert unused.prune(30, record=str(record))["unused"] == 1, "the days begin when it is unused again"
     assert there(client)
 
 
 def test_local_only_images_are_kept(client, tmp_path):
     record = str(tmp_path / "unused.json")
-    assert unused.prune(client, 0, record=record)["kept"] == {client.tag: "built or loaded on this node"}
+    assert unused.prune(0, record=record)["kept"] == {client.tag: "built or loaded on this node"}
     assert there(client)
 
 
 def test_images_missing_from_their_registry_are_kept(client, offered, tmp_path):
     offered.offers = False
-    kept = unused.prune(client, 0, record=str(tmp_path / "unused.json"))["kept"]
+    kept = unused.prune(0, record=str(tmp_path / "unused.json"))["kept"]
     assert "manifest unknown" in kept[client.tag]
     assert there(client)
 
@@ -102,9 +106,9 @@ def test_images_missing_from_their_registry_are_kept(client, offered, tmp_path):
 def test_a_clock_that_is_not_set_yet_and_a_corrupt_record_remove_nothing(client, offered, monkeypatch, tmp_path):
     record = tmp_path / "unused.json"
     record.write_text('{"sha256:')
-    assert unused.prune(client, 1, record=str(record))["removed"] == []
+    assert unused.prune(1, record=str(record))["removed"] == []
     aged(record, 400)
     monkeypatch.setattr(clock, "synchronised", lambda: False)
-    assert unused.prune(client, 1, record=str(record))["removed"] == []
+    assert unused.prune(1, record=str(record))["removed"] == []
     later = {"x": time.time() + DAY}
     assert unused.unused_since(["x"], later, 5.0) == {"x": 5.0}, "a clock that was ahead once"

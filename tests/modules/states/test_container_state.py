@@ -7,6 +7,7 @@ import image_archives
 import pytest
 import tiny_image
 
+from omega.core import layout
 from omega.core.polling import until
 from omega.docker import containers as docker_containers
 from omega.docker import engine as docker_engine
@@ -24,6 +25,12 @@ def engine():
 def image(engine):
     with tiny_image.on_host(engine) as tag:
         yield tag
+
+
+@pytest.fixture(autouse=True)
+def records_of_pulls(tmp_path, monkeypatch):
+    monkeypatch.setattr(layout, "PULLS", str(tmp_path / "pulls"))
+    monkeypatch.setattr(layout, "RUNNING_PULLS", str(tmp_path / "running"))
 
 
 @pytest.fixture

@@ -12,14 +12,14 @@ from simulated_docker import SimulatedNode, install, version_of
 
 from omega.apps import naming
 from omega.apps.node import control, departure, preflight, readiness, release, replicas, runtime, storage
-from omega.apps.node.images import image_pull, images, tags
+from omega.apps.node.images import image_pull, images, registry_errors, tags
 from omega.apps.node.release import ReleaseOptions
 from omega.apps.node.replicas import AUTO, PoolState, ReplicationError
 from omega.apps.node.runtime import App, AppError
 from omega.apps.node.startup import Startup, StillStarting, WaitPolicy
-from omega.apps.version import ALWAYS, ONCE, UNLESS_MODIFIED, Forward, ProjectFile
+from omega.apps.version import ALWAYS, ONCE, UNLESS_MODIFIED, AppVersion, Forward, ProjectFile
 from omega.core import dockerd, files, job, layout, rpc, service_data
-from omega.core.errors import Cancelled, Failure
+from omega.core.errors import Cancelled, Failure, Refused
 from omega.core.polling import NotYet
 
 NO_WAIT = 0
@@ -455,6 +455,17 @@ def test_the_pull_policy_never_asks_no_registry(node, monkeypatch):
     monkeypatch.delattr(image_pull, "pull")
     with pytest.raises(AppError):
         images.pull(version_of("absent", service={"pull_policy": "never"}))
+
+
+def test_an_image_for_another_architecture_is_refused_unless_its_service_names_a_platform(node, monkeypatch):
+    monkeypatch.setattr(runtime, "image", lambda name: {"Id": name, "Config": {}, "Architecture": name})
+    monkeypatch.setattr(runtime, "engine", lambda *_: {"Arch": "arm64"})
+    service = {"image": "amd64", "labels": {}, "volumes": []}
+    with pytest.raises(Refused) as caught:
+        images.pull(AppVersion({"name": "shop", "services": {"web": service}}))
+    assert caught.value.kind == registry_errors.NO_PLATFORM
+    for change in ({"platform": "linux/amd64"}, {"image": "arm"}):
+        images.pull(AppVersion({"name": "shop", "services": {"web": service | change}}))
 
 
 def test_a_pull_reports_the_volumes_and_tcp_ports_of_an_image(node, monkeypatch):

@@ -6,7 +6,7 @@ import pytest
 
 from omega.apps.naming import DEFINITION_LABEL, SERVICE_LABEL
 from omega.apps.node import inspection, local_names, runtime
-from omega.apps.node.images import registry, tag_history, update_check
+from omega.apps.node.images import registry, tag_history, tags, update_check
 from omega.apps.node.images.registry_errors import UNREACHABLE, RegistryProblem
 from omega.apps.state import RESTARTING, STOPPED
 from omega.apps.version import AppVersion
@@ -139,11 +139,28 @@ def test_a_service_gets_the_resolver_if_it_can_reach_it_and_keeps_its_own_settin
     plain = version(environment={"SSL_CERT_FILE": "/own.pem"}, **service)
     plain.compose["networks"] = {"default": {"name": "shop_default"}, "lan": {"name": "lan", "external": True}}
     monkeypatch.setattr(local_names, "CA", str(tmp_path / "ca.pem"))
-    assert local_names.added_to(plain, lambda _: "macvlan") == plain
+    assert local_names.added_to(plain, lambda _: "macvlan", lambda _: {}) == plain
     (tmp_path / "ca.pem").touch()
-    added = local_names.added_to(plain, lambda _: "macvlan").services["a"]
+    added = local_names.added_to(plain, lambda _: "macvlan", lambda _: {}).services["a"]
     assert (added.get("dns"), added["environment"]["SSL_CERT_FILE"]) == (dns, "/own.pem")
     assert added["environment"].keys() == local_names.VARIABLES.keys()
+
+
+@pytest.mark.parametrize(
+    ("variable", "target", "left_out"),
+    [
+        ("SSL_CERT_FILE", "/data", "SSL_CERT_FILE"),
+        ("NODE_EXTRA_CA_CERTS", "/data", "NODE_EXTRA_CA_CERTS"),
+        ("CURL_CA_BUNDLE", "/etc/ssl/private", "REQUESTS_CA_BUNDLE"),
+        ("PATH", "/etc/ssl/certs", "SSL_CERT_FILE"),
+    ],
+)
+def test_the_ca_of_an_image_or_a_mount_is_not_replaced(tmp_path, monkeypatch, variable, target, left_out):
+    monkeypatch.setattr(local_names, "CA", str(tmp_path))
+    monkeypatch.setattr(runtime, "image", {"web@sha256:1": {"Config": {"Env": [f"{variable}=/own.pem"]}}}.get)
+    pinned = version(image="web@sha256:1", volumes=[{"type": "tmpfs", "target": target}])
+    written = AppVersion.from_text(runtime._compose_file(tags.applied_to(pinned)))
+    assert local_names.VARIABLES.keys() - written.services["a"]["environment"].keys() == {left_out}
 
 
 def test_an_update_stays_known_while_its_registry_is_down_and_a_fixed_image_has_none(tmp_path, monkeypatch):

@@ -25,6 +25,7 @@ SUPERVISOR = {dockerd.SERVICE_NAME: "shop_supervisor", SUPERVISOR_LABEL: "shop"}
     [
         (APP, ["Restarting (134) 1 second ago"], JEMALLOC, Crashes(causes={"shop_db": "page_size"})),
         (APP, ["Exited (3)"], IPTABLES, Crashes(causes={"shop_db": "legacy_iptables"})),
+        (APP, ["Exited (255)"], "exec /run.sh: exec format error", Crashes(causes={"shop_db": "exec_format"})),
         (APP, ["Exited (3)"], NOT_PERMITTED, Crashes()),
         (APP, ["Exited (1)"], "wrong password: hunter2", Crashes()),
         (TASK, ["Created", "Exited (127)"], LOADER, Crashes(causes={"front_web": "page_size"})),

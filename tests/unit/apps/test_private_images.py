@@ -1,16 +1,13 @@
 """Which private images a node removes. tests/modules/docker/test_docker_unused.py has the rest, with a real engine."""
 
 import base64
-from types import SimpleNamespace
 
-import docker
 import pytest
 
 from omega.apps.node import replicas, runtime
-from omega.apps.node.images import registry, tags
+from omega.apps.node.images import registry, tags, unused
 from omega.apps.version import AppVersion
-from omega.core import clock, layout
-from omega.docker import unused
+from omega.core import clock, layout, local_api
 
 OLD = "ghcr.io/me/shop@sha256:1"
 NEW = "ghcr.io/me/shop@sha256:2"
@@ -26,20 +23,21 @@ def is_removed(monkeypatch, tmp_path):
     """A function that returns whether OLD, which has no container, would be removed."""
 
     def prune(installed=(), copies=(), names=(), refusal="unauthorized", days=0):
-        def inspect_distribution(name, auth_config):
-            if not auth_config or auth_config["password"] != "right":
-                raise docker.errors.DockerException(refusal)
+        def request(*_, headers):
+            if headers != registry._header(version(OLD).logins["ghcr.io"]):
+                return local_api.Response(500, "", {"message": refusal})
+            return local_api.Response(200, "", {"Descriptor": {"digest": "sha256:1"}})
 
+        monkeypatch.setattr(local_api, "request", request)
         monkeypatch.setattr(clock, "synchronised", lambda: True)
         monkeypatch.setattr(registry, "own_logins", dict)
         monkeypatch.setattr(runtime, "image", lambda name: {"Id": name})
         monkeypatch.setattr(runtime, "versions", lambda: installed)
         monkeypatch.setattr(replicas, "versions", lambda: [copy.to_text() for copy in copies])
         image = {"Id": OLD, "RepoTags": names, "RepoDigests": [OLD], "Size": 1}
-        api = SimpleNamespace(
-            containers=lambda **_: [], images=lambda: [image], inspect_distribution=inspect_distribution
-        )
-        result = unused.prune(SimpleNamespace(api=api), days, test=True, record=str(tmp_path / "record"))
+        monkeypatch.setattr(runtime, "containers", list)
+        monkeypatch.setattr(runtime, "engine", lambda *_: [image])
+        result = unused.prune(days, test=True, record=str(tmp_path / "record"))
         return bool(result["removed"])
 
     return prune

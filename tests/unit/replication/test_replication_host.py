@@ -44,6 +44,7 @@ def specs(monkeypatch):
 
     monkeypatch.setattr(host, "engine", engine)
     monkeypatch.setattr(placement, "engine", engine)
+    monkeypatch.setattr(runtime, "engine", engine)
     monkeypatch.setattr(lease, "is_held", lambda _: True)
     monkeypatch.setattr(App, "pull", pull)
     monkeypatch.setattr(runtime, "image", lambda name: {"Architecture": name})

@@ -41,6 +41,13 @@ KNOWN_CAUSES = {
         "its image does not support the kernel's page size",
         "if {node} is a Pi 5, add the line `kernel=kernel8.img` to its /boot/firmware/config.txt, and reboot it",
     ),
+    # runc reports ENOEXEC of execve(2) in the container's log.
+    "exec_format": KnownCause(
+        r"exec (/\S+|user process caused): exec format error",
+        "the kernel cannot run its program: the image is for another architecture, or the file is empty or lacks `#!`",
+        "compare `sudo docker image inspect --format '{{{{.Architecture}}}}' IMAGE` with `uname -m` on {node}; "
+        "if they match, see `rpiomega help troubleshooting a-service-does-not-start`",
+    ),
     # Raspberry Pi OS has none of these modules since Linux 6.18 (raspberrypi/linux#7220).
     "legacy_iptables": KnownCause(
         r"\(legacy\): can't initialize ip6?tables table \S+ Table does not exist",

@@ -19,7 +19,7 @@ from omega.apps import naming
 from omega.apps.node import data_phases, journal, logs, readiness, storage
 from omega.apps.node.checkpoints import scope, store
 from omega.apps.node.checkpoints.model import ASIDE, INCOMING, POOL, RESTORE, ROLLBACK, UPDATE, Checkpoint, Kind
-from omega.apps.node.images import images
+from omega.apps.node.images import images, unused
 from omega.apps.node.journal import KEEPING, RESUMING, RETURNING, SAVING, SETTING_ASIDE, STARTING, ReleaseJournal
 from omega.apps.node.runtime import BACKUP_LOCK, App
 from omega.apps.node.startup import Startup, StillStarting, WaitPolicy
@@ -213,6 +213,9 @@ def _start(app: App, entry: ReleaseJournal, wait_policy: WaitPolicy) -> Activati
         last_lines = _failure_logs(app, version)
         return Activation(_cause(error), is_active=False, outcome=_roll_back(entry), logs=last_lines)
 
+    if version.id != entry.previous.id:
+        with contextlib.suppress(OSError):
+            unused.remember_previous(entry.previous)
     journal.close(app.name)
     if version.id != entry.previous.id or not app.data_state().deployed:
         _record_success(app, _describe_change(entry.previous, version))

@@ -28,7 +28,7 @@ from omega.apps import naming, validation
 from omega.apps.naming import APP_LABEL, DEFINITION_LABEL, SERVICE_LABEL, SUPERVISOR_LABEL
 from omega.apps.node import backup_guard, journal, lease, local_names, replicas, requirements
 from omega.apps.node.address import claims
-from omega.apps.node.images import registry, tags
+from omega.apps.node.images import durable_pull, image_versions, registry, tags
 from omega.apps.state import (
     DOWN,
     FAILING,
@@ -462,19 +462,28 @@ class App:
     def pull(self, version: AppVersion, service: dict[str, Any]) -> str:
         """Pull the image of a service unless this node has it, and return its ID."""
         reference = service["image"]
-        if found := image(reference):
+        found = image(reference)
+        if found and not durable_pull.is_pending(reference):
             return str(found["Id"])
         name = reference.partition("@")[0]
         if service.get("pull_policy") == "never":
             hint = "`docker load` it there, or remove `pull_policy: never`"
             raise AppError("pull", f"image {name} is not on {socket.gethostname()}", hint)
+
+        def fetch(pin: str) -> None:
+            try:
+                registry.pull(pin, version.logins, service.get("platform", ""), self.sleep)
+            except registry.RegistryError as error:
+                raise error.problem.failure(pin, socket.gethostname()) from None
+
         job.waiting(f"pulling {name}")
         try:
             with self.locked("pulling"):
-                registry.pull(reference, version.logins, service.get("platform", ""), self.sleep)
-        except registry.RegistryError as error:
-            failure = error.problem.failure(reference, socket.gethostname())
-            raise AppError("pull", f"cannot pull {failure.message}", failure.hint) from None
+                durable_pull.pull(reference, fetch)
+        except Failure as error:
+            raise AppError("pull", f"cannot pull {error.message}", error.hint) from None
+        except OSError as error:
+            raise AppError("pull", f"cannot pull image {name}: {error}", "rpiomega doctor") from None
         if found := image(reference):
             return str(found["Id"])
         raise AppError("pull", f"cannot pull image {name}: Docker has ended the pull", "see `journalctl -u docker`")
@@ -549,7 +558,12 @@ def _compose_file(version: AppVersion) -> str:
     def driver_of(network: str) -> str:
         return str((engine("GET", f"/networks/{quote(network)}") or {}).get("Driver", "bridge"))
 
-    return local_names.added_to(backup_guard.with_covers(version.with_bound_ports()), driver_of).to_text()
+    def environment_of(service: dict[str, Any]) -> dict[str, str]:
+        pin = service["labels"].get(service_data.IMAGE_LABEL, service["image"])
+        return image_versions.environment((image(pin) or {}).get("Config") or {})
+
+    covered = backup_guard.with_covers(version.with_bound_ports())
+    return local_names.added_to(covered, driver_of, environment_of).to_text()
 
 
 def _service_state(container: dict[str, Any]) -> ServiceState:

@@ -16,19 +16,26 @@ GROWTH = 3.5
 RESERVE = 200 * 10**6  # bytes that stay free
 
 
-def require(images: list[RemoteImage]) -> None:
-    """Raise Refused (``disk_full``) unless RESERVE is free after a pull of these images."""
+def require(images: list[RemoteImage], reclaimable: int = 0) -> None:
+    """Raise the `shortage`, if there is one."""
+    if refusal := shortage(images, reclaimable):
+        raise refusal
+
+
+def shortage(images: list[RemoteImage], reclaimable: int = 0) -> Refused | None:
+    """Return an error (``disk_full``) unless RESERVE is free after a pull. `reclaimable`: bytes that count as free."""
     info = engine("GET", "/info")
     root = containerd.image_root(info) or info["DockerRootDir"]
-    free = files.free_bytes(root)
+    free = files.free_bytes(root) + reclaimable
     if needed(images, []) <= free:  # saves a request for each local image
-        return
+        return None
     local = [engine("GET", f"/images/{image['Id']}/json") for image in engine("GET", "/images/json")]
     size = needed(images, [image["RootFS"].get("Layers") or [] for image in local if image])
-    if size > free:
-        place = f"{root} on {socket.gethostname()}"
-        cause = f"not enough free space for the images: {place} has {units.size(free)} of about {units.size(size)}"
-        raise Refused(DISK_FULL, cause, "free some space there: `sudo docker system df` shows what Docker uses")
+    if size <= free:
+        return None
+    place = f"{root} on {socket.gethostname()}"
+    cause = f"not enough free space for the images: {place} has {units.size(free)} of about {units.size(size)}"
+    return Refused(DISK_FULL, cause, "free some space there: `sudo docker system df` shows what Docker uses")
 
 
 def needed(images: Iterable[RemoteImage], local: Iterable[list[str]]) -> int:

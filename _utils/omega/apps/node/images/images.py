@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import re
+import socket
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Annotated, Any, Optional
 
 from omega.apps.node import runtime
-from omega.apps.node.images import image_space, image_versions, registry, remote_image, tags
+from omega.apps.node.images import image_space, image_versions, registry, remote_image, tags, unused
 from omega.apps.node.images.registry_errors import NO_PLATFORM, RegistryProblem
 from omega.apps.node.runtime import App
 from omega.apps.version import AppVersion
@@ -88,18 +89,42 @@ def pull(version: AppVersion) -> dict[str, ImageFacts]:
     app = App(version.name)
     runtime.restore_supervisor_image()
     if not all(runtime.image(image) for image in version.images):
-        check_space(version.images, version.logins)
+        missing = _read_missing(version.images, version.logins)
+        if image_space.shortage(missing):
+            unused.free_space(version.images)
+            image_space.require(missing)
         app.compose(version, "config", "--quiet")
     for service in version.services.values():
         app.pull(version, service)
+        if problem := foreign_architecture(service):
+            raise problem.failure(service["image"], socket.gethostname())
     return inspect_local(version.images)
 
 
+def foreign_architecture(service: dict[str, Any]) -> RegistryProblem | None:
+    """Return why this node cannot run the image that it has for a service, or None. Not all registries tell before."""
+    built_for = runtime.image(service["image"]).get("Architecture")
+    if not built_for or "platform" in service:
+        return None
+    architecture = runtime.engine("GET", "/version")["Arch"]
+    if can_run(architecture, built_for):
+        return None
+    return RegistryProblem(NO_PLATFORM, f"it is for {built_for}, not {architecture}")
+
+
 def check_space(images: list[str], logins: dict[str, Any]) -> None:
-    """Raise Refused (``disk_full``) unless those of the images that this node lacks would fit."""
-    missing = [remote_image.read(image, logins) for image in images if not runtime.image(image)]
-    if missing:
-        image_space.require([image for image in missing if image])
+    """Raise Refused (``disk_full``) unless the images that this node lacks would fit in place of its unused ones."""
+    if all(runtime.image(image) for image in images):
+        return
+    missing = _read_missing(images, logins)
+    if image_space.shortage(missing):
+        image_space.require(missing, sum(image["Size"] for image in unused.dispensable(images)))
+
+
+def _read_missing(images: list[str], logins: dict[str, Any]) -> list[remote_image.RemoteImage]:
+    """Return those of the images that this node lacks, as far as their registries describe them."""
+    found = [remote_image.read(image, logins) for image in images if not runtime.image(image)]
+    return [image for image in found if image]
 
 
 def inspect(images: list[str], logins: dict[str, Any]) -> dict[str, ImageFacts]:
