@@ -57,7 +57,7 @@ suites:
     provisioner:
       salt_minion_id: kitchen-single
       pillars_from_files: {site.sls: tests/kitchen/single.sls}
-      state_top: {base: {'*': [packages, time, journal, swap, upgrades, docker, firewall, image_cache, b2, consul, swarm, backup]}}
+      state_top: {base: {'*': [packages, time, journal, swap, memory, upgrades, docker, firewall, image_cache, b2, consul, swarm, backup]}}
     verifier:
       command: >-
         .venv/bin/python -m pytest -p no:cacheprovider --hosts=docker://$KITCHEN_CONTAINER_ID
@@ -70,7 +70,7 @@ suites:
     provisioner:
       salt_minion_id: kitchen-master
       pillars_from_files: {site.sls: tests/kitchen/cluster.sls}
-      state_top: {base: {'*': [packages, time, journal, swap, upgrades, docker, firewall, image_cache, b2, consul, swarm, backup]}}
+      state_top: {base: {'*': [packages, time, journal, swap, memory, upgrades, docker, firewall, image_cache, b2, consul, swarm, backup]}}
     verifier:
       command: >-
         .venv/bin/python -m pytest -p no:cacheprovider --hosts=docker://$KITCHEN_CONTAINER_ID
@@ -83,7 +83,7 @@ suites:
     provisioner:
       salt_minion_id: kitchen-manager
       pillars_from_files: {site.sls: tests/kitchen/cluster.sls}
-      state_top: {base: {'*': [packages, time, journal, swap, upgrades, docker, firewall, b2, backup]}}
+      state_top: {base: {'*': [packages, time, journal, swap, memory, upgrades, docker, firewall, b2, backup]}}
     verifier:
       command: >-
         .venv/bin/python -m pytest -p no:cacheprovider --hosts=docker://$KITCHEN_CONTAINER_ID
@@ -96,7 +96,7 @@ suites:
     provisioner:
       salt_minion_id: kitchen-worker
       pillars_from_files: {site.sls: tests/kitchen/cluster.sls}
-      state_top: {base: {'*': [packages, time, journal, swap, upgrades, docker, firewall, b2, backup]}}
+      state_top: {base: {'*': [packages, time, journal, swap, memory, upgrades, docker, firewall, b2, backup]}}
     verifier:
       command: >-
         .venv/bin/python -m pytest -p no:cacheprovider --hosts=docker://$KITCHEN_CONTAINER_ID

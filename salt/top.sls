@@ -10,6 +10,7 @@ base:
     - journal
     - minion
     - swap
+    - memory
     - watchdog
     - upgrades
     - docker

@@ -159,6 +159,7 @@ LONG_FILES = {
     "lab/test_new_release.py": ["bootstrap/*/salt_pip.py", "*/restic_release.py", "_utils/omega/backup/install.py"],
     "lab/test_replicated_nodes.py": ["salt/replication", "bootstrap/*/actions/replication.py", *STORIES["eviction"]],
     "lab/test_salt_packages.py": ["bootstrap/*/salt_onedir.py", "salt/rpiomega/locks/onedir.txt"],
+    "lab/test_shortages.py": ["salt/memory", "*/oom_kills.py", "*/durable_pull.py", "*/images/unused.py"],
     "lab/test_slow_master.py": ["bootstrap/*/salt_config.py"],
     "lab/test_stolen_board.py": ["bootstrap/*/evict*.py", "docs/how-to/stolen-board.md", "tests/lab/thief.py"],
     "lab/test_unattended_updates.py": [

@@ -27,6 +27,7 @@ include:
   - docker.clean
   - upgrades.clean
   - watchdog.clean
+  - memory.clean
   - swap.clean
   - minion.clean
   - journal.clean

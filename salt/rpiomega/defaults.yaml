@@ -203,6 +203,19 @@ watchdog:
   device: /sys/class/watchdog/watchdog0
   timeout: 60
 
+# The MB that each unit keeps when memory is short: what a login, the hardware watchdog and `rpiomega status` need.
+memory:
+  drop_in: 10-rpiomega-memory.conf    # the low number lets a drop-in of the owner win
+  others: {init.scope: 16, user.slice: 32}
+  services:
+    containerd.service: 48
+    dbus.service: 4
+    docker.service: 96
+    rpiomega-consul-health.service: 24
+    ssh.service: 16
+    systemd-journald.service: 16
+    systemd-logind.service: 4
+
 swap:
   config: /etc/systemd/zram-generator.conf
   size: min(ram / 2, 4096)    # uncompressed size in MB; zram-generator.conf(5)

@@ -161,6 +161,11 @@ BREAKS = {
     "no compressed memory at the next boot": Break(
         ["zram_is_enabled_at_boot_only_if_configured"], site={"system": {"swap": "zram"}}
     ),
+    "no reserved memory": Break(
+        ["ssh_and_docker_have_reserved_memory"],
+        "systemctl set-property --runtime docker.service MemoryMin=0",
+        "rm -r /run/systemd/system.control/docker.service.d; systemctl daemon-reload",
+    ),
     "idle watchdog": Break(
         ["the_hardware_watchdog_is_armed"],
         f"{BOARD}; touch /dev/watchdog0",

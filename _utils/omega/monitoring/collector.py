@@ -16,13 +16,14 @@ import shutil
 import subprocess
 import threading
 import time
+from collections import Counter
 from collections.abc import Iterator
 from datetime import datetime, timezone
 from pathlib import Path
 from typing import Any
 
 from omega.apps import naming
-from omega.apps.node import inspection, journal, replicas
+from omega.apps.node import inspection, journal, oom_kills, replicas
 from omega.apps.node.placement import MAINTENANCE_LABEL
 from omega.apps.state import FAILING
 from omega.core import constraints, consul_agent, dockerd, local_api, mounts, quorum, urls
@@ -252,6 +253,14 @@ def apps(settings: MonitoringSettings) -> Iterator[Sample]:
             yield "app_failing_services", {"app": name}, len(failing)
 
 
+def memory(settings: MonitoringSettings) -> Iterator[Sample]:
+    """Yield how many processes of each app or service the kernel has killed lately; without a name, all others."""
+    if not DOCKER_PID_FILE.exists():
+        return
+    for name, count in Counter(kill.deployment for kill in oom_kills.read()).items():
+        yield "app_oom_kills", {"app": name}, count
+
+
 def replication(settings: MonitoringSettings) -> Iterator[Sample]:
     """Yield the state of this node's pool, and of the replicated apps whose primary it is."""
     if not (pool := replicas.read_status()):
@@ -282,7 +291,7 @@ def series(name: str, labels: dict[str, str]) -> str:
 
 def collect(settings: MonitoringSettings) -> tuple[str, dict[str, str]]:
     """Return the content of the text file, and {source: error message} of the sources that failed."""
-    sources = [power, system, backups, backup_disk, certificates, apps]
+    sources = [power, system, backups, backup_disk, certificates, apps, memory]
     if settings.manager:
         sources += [consul, swarm, replication]
     values = {}

@@ -20,6 +20,7 @@ STEPS = {
     "salt": "installing Salt",
     "formula": "sending the states",
     "master": "Salt master",
+    "memory": "Reserved memory",
     "minion": "Salt minion",
     "state.apply": "loading the states",
 }

@@ -310,3 +310,10 @@ def test_the_heartbeat_needs_fresh_samples(tmp_path, machine_grains):
     history = History(Minion(tmp_path, machine_grains, {"heartbeat": "url"}, {}).write("rpiomega.yml"))
     history.gap = (4, 30)
     history.expect(7, ["Heartbeat"], {3: ["Heartbeat"], 6: []})
+
+
+def test_a_kill_for_lack_of_memory_names_only_a_service_that_the_managers_know(history):
+    history.set("pi2", "rpiomega_app_oom_kills", 1, (4, 8), app="db")
+    history.set("pi3", "rpiomega_app_oom_kills", 1, (4, 8), app="call 555-0100")
+    alerts = ["OutOfMemory node=pi2 service=db", "OutOfMemory node=pi3"]
+    history.expect(12, alerts, firing={5: alerts, 12: []})

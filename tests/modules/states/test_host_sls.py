@@ -85,6 +85,14 @@ def test_no_watchdog_is_armed_from_a_container_or_against_the_site(render, tmp_p
     assert list(render("watchdog", watchdog=watchdog, system={"watchdog": False})) == ["watchdog.clean.config"]
 
 
+@pytest.mark.parametrize(("total", "megabytes"), [(430, 86), (8000, 208)])
+def test_the_reserve_is_what_the_services_keep_and_at_most_a_fifth_of_the_memory(minion, total, megabytes):
+    low = minion(grains={"mem_total": total})["state.show_low_sls"]("memory")
+    settings = {chunk["name"].split("/")[4]: chunk["contents"].splitlines()[1:] for chunk in low if "contents" in chunk}
+    assert settings["system.slice.d"] == ["[Slice]", f"MemoryMin={megabytes}M"]
+    assert [settings[unit][0] for unit in ("ssh.service.d", "init.scope.d")] == ["[Service]", "[Scope]"]
+
+
 def test_packages_come_from_formula_site_role_and_node(render):
     site = {"packages": {"extra": ["tmux"], "roles": {"manager": ["jq"], "worker": ["iotop"]}}}
     wanted = {name: set(render("packages", name, **site)["packages.extra"]["pkgs"]) for name in NODES}

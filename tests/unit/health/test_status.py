@@ -714,6 +714,13 @@ def test_the_moves_of_an_app_are_no_crash_loop(nodes, is_reported):
     assert services.service(entry, [task(*each) for each in enumerate(nodes)], []).crash_looping == is_reported
 
 
+def test_a_service_that_was_killed_for_lack_of_memory_is_named_although_it_runs_again(site, facts):
+    facts["w"]["oom_kills"] = [{"name": "shop_web", "deployment": "shop"}] * 2
+    findings = evaluate_facts(site, facts)[1]
+    assert list(findings) == [("w", "out-of-memory")]
+    assert "shop_web" in findings["w", "out-of-memory"].message
+
+
 def test_a_stopped_prometheus_and_a_failing_receiver_are_reported_for_the_monitoring_node(site, facts):
     site = Site.model_validate(site.model_dump(include={"cluster", "nodes"}) | {"monitoring": {"node": "b"}})
     cluster, _ = evaluate_facts(site, facts)

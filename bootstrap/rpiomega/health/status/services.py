@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shlex
+from collections import Counter
 from collections.abc import Iterator
 from typing import Any
 
@@ -30,6 +31,7 @@ def check(cluster: ClusterView) -> Iterator[Finding]:
         yield from _former_copies(cluster, name, service)
     yield from _unsupervised_apps(cluster)
     yield from _supervisor_images(cluster)
+    yield from _oom_kills(cluster)
     yield from _volume_copies(cluster)
     yield from _not_backed_up(cluster)
     yield from _anonymous_volumes(cluster)
@@ -100,6 +102,17 @@ def _app_services(cluster: ClusterView, name: str, service: Service) -> Iterator
                 yield Finding(node.name, "app-image", "warning", f"{name}_{key} is stopped, and {state.error}", hint)
             elif state.state == STOPPED:
                 yield Finding(node.name, "stopped", "note", f"{name}_{key} is stopped", f"rpiomega start {name}")
+
+
+def _oom_kills(cluster: ClusterView) -> Iterator[Finding]:
+    """Yield what the kernel has killed for lack of memory, even if it runs again."""
+    for node, facts in cluster.facts.items():
+        for kill, count in Counter(facts.oom_kills).items():
+            cause = "reached its memory limit" if kill.at_limit else f"was the largest when {node} ran out of memory"
+            times = "once" if count == 1 else f"{count} times"
+            message = f"{kill.name} {cause}, and was killed ({times} in the last day)"
+            hint = "see `rpiomega help troubleshooting a-node-runs-out-of-memory`"
+            yield Finding(node, "out-of-memory", "warning", message, hint)
 
 
 def _former_copies(cluster: ClusterView, name: str, service: Service) -> Iterator[Finding]:

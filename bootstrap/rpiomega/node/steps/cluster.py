@@ -12,8 +12,9 @@ from dataclasses import dataclass, field
 from typing import Annotated, Any, Optional
 
 from omega.apps.naming import APP_LABEL
-from omega.apps.node import crashes, inspection, replicas, runtime
+from omega.apps.node import crashes, inspection, oom_kills, replicas, runtime
 from omega.apps.node.crashes import Crashes
+from omega.apps.node.oom_kills import OomKill
 from omega.apps.state import AppState
 from omega.core import dockerd, events, layout, mounts, remote_placement, service_data
 from omega.core.schema import Keys, Name
@@ -145,6 +146,7 @@ class ClusterStatus:
     apps: dict[Name, AppState] = field(default_factory=dict)
     lacks_supervisor_image: bool = False
     crashes: Crashes = field(default_factory=Crashes)
+    oom_kills: list[OomKill] = field(default_factory=list)
     pool: Optional[replicas.PoolState] = None
     absent_disks: list[str] = field(default_factory=list)
     memory: dict[str, int] = field(default_factory=dict)
@@ -282,11 +284,12 @@ def _volumes(board: Board) -> dict[str, Any]:
 
 
 def _apps() -> dict[str, Any]:
-    """Return `apps`, `lacks_supervisor_image`, `crashes` and `absent_disks` of ClusterStatus."""
+    """Return `apps`, `lacks_supervisor_image`, `crashes`, `oom_kills` and `absent_disks` of ClusterStatus."""
     return {
         "apps": inspection.states(),
         "lacks_supervisor_image": runtime.lacks_supervisor_image(),
         "crashes": crashes.read(),
+        "oom_kills": oom_kills.read(),
         "absent_disks": sorted({*mounts.expected()} - mounts.known().keys()),
     }
 
