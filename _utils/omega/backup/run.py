@@ -64,10 +64,10 @@ def run(
         state.record_interruption(dirs.state_file)
         run_id = time.strftime("%Y%m%dT%H%M%SZ-", time.gmtime()) + secrets.token_hex(3)
         targets = restic.targets(repository)
+        repairable = repair.repairable(dirs, repository)
         state.record_start(dirs.state_file, run_id, {item.target: item.url for item in targets})
         _ping(settings, "/start")
         reports = {item.target: _new_report(run_id) for item in targets}
-        repairable = repair.repairable(dirs, repository)
         try:
             if settings.node in repairable:
                 repair.attempt(repairable.pop(settings.node))
