@@ -36,8 +36,9 @@ log = logging.getLogger(__name__)
 
 
 def repairable(dirs: BackupDirs, own: Repository) -> dict[str, Repository]:
-    """Return {node: its repository on the disk} on the master; else nothing. `own`: one of this node's repositories."""
-    if not os.path.isdir(os.path.join(restic.target_folder(dirs.settings, DISK), MAINTENANCE, "nodes")):
+    """Return {node: its repository on the disk} on the master; else nothing. `own`: this node's nearest."""
+    maintenance = os.path.join(restic.target_folder(dirs.settings, DISK), MAINTENANCE)
+    if own.target != DISK or not os.path.isdir(os.path.join(maintenance, "nodes")):
         return {}
     found = repositories.all_repositories(dirs.settings, own.program, target=DISK)
     return {node: replace(repository, cache=own.cache) for node, repository in found.items()}

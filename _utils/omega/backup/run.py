@@ -24,6 +24,7 @@ from omega.core.errors import Failure, line, steps
 from omega.core.files import discard_tree
 from omega.docker import engine
 from omega.repository import catalog, restic
+from omega.repository.backup_targets import DISK
 from omega.repository.errors import ResticError, RestoreError
 
 if TYPE_CHECKING:
@@ -82,8 +83,9 @@ def run(
         for item in reversed(targets):  # the node's `stored` is that of the nearest
             if any(group["ok"] for group in reports[item.target]["groups"]):
                 _record_repository_facts(dirs, settings, with_key_hint(item, dirs))
-        for other in repairable.values():  # last, so that no other node can delay the master's backup
-            repair.attempt(other)
+        if repairable and not reports[DISK].get("unavailable"):
+            for other in repairable.values():  # last, so that no other node can delay the master's backup
+                repair.attempt(other)
         return report
 
 
