@@ -5,6 +5,9 @@ SECRETS = "/etc/rpiomega/secrets"
 EVICTED = "evicted.{}"  # in SECRETS: exists from the eviction of a node until `rpiomega replace`
 LOCAL_CA = "local-ca"  # in SECRETS: the CA for .local names; see omega.secrets.store
 DASHBOARD_PASSWORD = "dashboard.password"  # in SECRETS
+CONSUL_MARKER = f"{SECRETS}/consul/bootstrapped"  # without it, the master may create a Consul cluster
+CONSUL_MANAGEMENT_TOKEN = f"{SECRETS}/consul/management.token"
+CONSUL_EXPORT = f"{SECRETS}/consul/exported-keys.json"  # see omega.consul.transfer
 FORMULA = "/srv/rpiomega/formula"
 PILLAR = "/srv/rpiomega/pillar"
 SITE_FILE = f"{PILLAR}/site.sls"
@@ -33,6 +36,7 @@ POOL = "/srv/rpiomega-pool"  # on managers with replication: the mounted POOL_IM
 REPLICA_RECORDS = "/var/lib/rpiomega/replicas"  # see omega.replication.memory
 POOL_IMAGE = f"{APP_DATA}/rpiomega.pool"
 APPS_BY_HOST = "/run/rpiomega-names/apps.json"  # on managers with the ingress; see omega.names.daemon
+KEPT_STATE = "/var/lib/rpiomega/before-rebuild"  # a folder for each `rpiomega rebuild`; salt/consul has the path too
 FIREWALL_RULESET = "/etc/rpiomega/firewall.nft"  # written by salt/firewall
 
 BACKUP_CONFIG = "/etc/rpiomega/backup"

@@ -6,7 +6,7 @@ import shlex
 from collections.abc import Iterator
 
 from omega.apps.node.replicas import PoolState
-from omega.core import limits, mounts
+from omega.core import damage, limits, mounts
 from omega.core.units import size
 from rpiomega.health.finding import Finding
 from rpiomega.node.doctor.storage import FileSystem, WriteLatency
@@ -92,3 +92,9 @@ def latency(node: str, writes: WriteLatency) -> Iterator[Finding]:
         )
         hint = "the card may be busy (`sudo iotop -o`); if not, use a class A2 SD card or a USB SSD"
         yield Finding(node, "latency", "error" if median > MEDIAN_WRITE_ERROR else "warning", message, hint)
+
+
+def damaged_state(node: str, messages: dict[str, str]) -> Iterator[Finding]:
+    """Report the result of `rpiomega.node.doctor.damage.find`."""
+    for component, message in messages.items():
+        yield Finding(node, "damaged", "error", f"{component} cannot use its state: {message}", damage.HINT)

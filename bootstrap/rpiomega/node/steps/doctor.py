@@ -18,7 +18,7 @@ from omega.swarm import overlay_mtu
 from omega.swarm.overlay_mtu import OversizedNetwork
 from rpiomega.node import api, salt_config
 from rpiomega.node.board import Board
-from rpiomega.node.doctor import firewall, identity, ports, storage, system
+from rpiomega.node.doctor import damage, firewall, identity, ports, storage, system
 from rpiomega.node.doctor.firewall import FirewallFacts
 from rpiomega.node.doctor.ports import Endpoint
 from rpiomega.node.doctor.storage import FileSystem, WriteLatency
@@ -58,6 +58,7 @@ class BoardFacts:
     app_faults: dict[Name, Fault] = field(default_factory=dict)
     pool: Optional[replicas.PoolState] = None
     certificates: dict[str, Timestamp] = field(default_factory=dict)
+    damage: dict[Name, str] = field(default_factory=dict)
 
 
 def examine_board(board: Board, apt_proxy: str, remote_nodes: list[str], tunnel_mtu: int) -> BoardFacts:
@@ -89,6 +90,7 @@ def examine_board(board: Board, apt_proxy: str, remote_nodes: list[str], tunnel_
         app_faults=requirements.faults() if board.live else {},
         pool=replicas.read_status() if board.live else None,
         certificates=_certificates() if board.live else {},
+        damage=damage.find(board, api.docker_info(board)[0], api.consul(board, "/v1/status/leader")[1]),
     )
 
 
