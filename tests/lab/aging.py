@@ -1,13 +1,18 @@
-"""What the years do to a node: its swarm certificate expires, and a block of a Raft log is overwritten.
+"""What the years do to a node: its certificate expires, a block of a Raft log is overwritten, or its network is gone.
 
-Each function takes a `lab_cluster.Cluster` and a node, and leaves Docker stopped there: reboot it.
+Each function takes a `lab_cluster.Cluster` and a node. After a damage, Docker is stopped there: reboot the node.
 """
 
+import contextlib
 import datetime
+import json
 import re
+import subprocess
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
+
+from rpiomega_lab import engine, pi
 
 SWARM = "/var/lib/docker/swarm"
 CONSUL = "/var/lib/docker/volumes/rpiomega-consul/_data"
@@ -45,3 +50,35 @@ def damage_consul_log(cluster, node):
 
 def _overwrite(cluster, node, file, first, blocks):
     cluster.on(node, f"dd if=/dev/urandom of={file} bs=4096 seek={first} count={blocks} conv=notrunc,nocreat,fsync")
+
+
+def days_left(cluster, node):
+    """Return for how many days a node's swarm certificate is valid."""
+    certificate = x509.load_pem_x509_certificate(cluster.on(node, f"cat {SWARM}/certificates/swarm-node.crt").encode())
+    return (certificate.not_valid_after_utc - datetime.datetime.now(datetime.UTC)).days
+
+
+@contextlib.contextmanager
+def booted_without_network(cluster, node):
+    """Cut a node's power, and boot it without a carrier on its links. They return after the block. Needs root."""
+    container = pi.find(engine.connect(), cluster.lab, node)
+    pi.kill(container)
+    container.start()
+    container.reload()
+    inside = _ip("link", enter=["nsenter", "--net", f"--target={container.attrs['State']['Pid']}"])
+    peers = {link["link_index"] for link in inside if "link_netnsid" in link and link["ifname"].startswith("eth")}
+    ports = [link["ifname"] for link in _ip("link") if link["ifindex"] in peers]
+    for port in ports:
+        subprocess.run(["ip", "link", "set", port, "down"], check=True)
+    try:
+        assert ports
+        assert "NetworkManager" not in engine.run(container, "cat /proc/[0-9]*/comm", check=False), "it was too late"
+        yield
+    finally:
+        for port in ports:
+            subprocess.run(["ip", "link", "set", port, "up"], check=True)
+        pi.wait_login(cluster.lab, node)
+
+
+def _ip(*words, enter=()):
+    return json.loads(subprocess.run([*enter, "ip", "-json", *words], capture_output=True, check=True).stdout)

@@ -10,6 +10,7 @@ from rpiomega_lab import engine, pi, registry
 MB = 10**6
 CGROUPS = Path("/sys/fs/cgroup")
 CARD = "/var/lib/containerd/lab-card"  # in a volume of the node
+ON_CARD = "/var/lib/docker /var/lib/rpiomega /srv/rpiomega-data"
 # A virtual Pi writes through this machine's page cache, which survives its power cut. So its `sync` must never end.
 STALL_SYNC = """
 printf '#!/bin/sh\\ntouch /run/lab-syncing\\nexec sleep infinity\\n' > /var/tmp/lab-sync
@@ -54,44 +55,69 @@ def cut_power_after_pull(cluster, node, command):
 
 
 @contextlib.contextmanager
-def card_full_of_images(cluster, node, free=150 * MB, unused=400 * MB):
+def small_card(cluster, node, spare=1500 * MB):
     """
-    Within the block, Docker's files are on a disk with `free` bytes, beside an unused image of the lab's registry.
+    Within the block, the files of Docker and of the apps are on a disk with about `spare` bytes, for `fill_card`.
 
-    Yield that image's name. Docker restarts before and after the block, and the node must not boot within it.
+    Docker restarts before and after the block, and the node must not boot within it.
     """
-    image = f"{registry.url(cluster.lab).removeprefix('http://')}/shortages/unused:latest"
     create = f"""
-        size=$(($(du -sxm /var/lib/docker | cut -f 1) * 2 + {(free + 3 * unused) // MB}))
+        size=$(($(du -cxsm {ON_CARD} | tail -n 1 | cut -f 1) * 2 + {spare // MB}))
         truncate -s ${{size}}M {CARD}.img
         mkfs.ext4 -q -m 0 {CARD}.img
         mkdir -p {CARD}
         mount -o loop {CARD}.img {CARD}
-        cp -ax /var/lib/docker/. {CARD}
-        mount --bind {CARD} /var/lib/docker
-    """
-    fill = f"""
-        set -e
-        truncate -s {unused} {CARD}/ballast
-        tar -c -C {CARD} ballast | docker import - {image}
-        docker push {image}
-        sync --file-system {CARD}
-        fallocate -l $(($(df -B 1 --output=avail {CARD} | tail -n 1) - {free})) {CARD}/ballast
+        for folder in {ON_CARD}; do
+            mkdir -p {CARD}$folder
+            cp -ax $folder/. {CARD}$folder
+            mount --bind {CARD}$folder $folder
+        done
     """
     remove = f"""
-        umount --lazy /var/lib/docker
-        rm {CARD}/ballast
-        find /var/lib/docker -xdev -mindepth 1 -delete
-        cp -ax {CARD}/. /var/lib/docker
+        for folder in {ON_CARD}; do
+            umount --lazy $folder
+            find $folder -xdev -mindepth 1 -delete
+            cp -ax {CARD}$folder/. $folder
+        done
         umount --lazy {CARD}
         rm {CARD}.img
     """
     _without_docker(cluster, node, create)
     try:
-        cluster.on(node, fill, timeout=300)
-        yield image
+        yield
     finally:
+        empty_card(cluster, node)
         _without_docker(cluster, node, remove)
+
+
+def fill_card(cluster, node, free=0):
+    """Leave `free` bytes on the `small_card`."""
+    script = f"""
+        sync --file-system {CARD}
+        fallocate -l $(($(df -B 1 --output=avail {CARD} | tail -n 1) - {free or MB})) {CARD}/ballast
+    """
+    cluster.on(node, script)
+    if not free:
+        assert "No space left" in cluster.on(node, f"dd if=/dev/zero of={CARD}/ballast.rest bs=1k 2>&1 || true")
+
+
+def empty_card(cluster, node):
+    """Undo `fill_card`."""
+    cluster.on(node, f"rm -f {CARD}/ballast*")
+
+
+def add_unused_image(cluster, node, size=400 * MB):
+    """Give a node an image that no container uses, and that the lab's registry has too. Return its ID."""
+    image = f"{registry.url(cluster.lab).removeprefix('http://')}/shortages/unused:latest"
+    script = f"""
+        set -e
+        truncate -s {size} /var/tmp/unused
+        tar -c -C /var/tmp unused | docker import - {image}
+        rm /var/tmp/unused
+        docker push {image}
+    """
+    cluster.on(node, script, timeout=300)
+    return cluster.on(node, f"docker images --quiet --no-trunc {image}")
 
 
 def _without_docker(cluster, node, script):

@@ -1,0 +1,218 @@
+"""
+One board runs the same project twice, under rpiomega and under plain Compose, through the faults of the years.
+
+Wherever the plain one answers, ours does within a minute. Then at most two commands, typed as the hints print them,
+lead to a clean `status`, with each acknowledged write. The tests are steps, and each begins with a healthy board.
+"""
+
+import http.client
+import json
+import re
+import secrets
+import time
+
+import aging
+import ledger
+import new_router
+import pytest
+import shortages
+from lab_cluster import Cluster, reboot
+
+from rpiomega_lab import engine, household, pi
+
+pytestmark = pytest.mark.long
+APP = "notes"
+OURS, PLAIN = 8090, 8091  # the published ports
+APP_HOST = 53  # the last number of the app's own address
+MAX_DELAY = 60  # seconds
+MAX_COMMANDS = 2
+BY_HAND = "docker service create --detach --quiet --name by-hand --network host python:3-slim sleep infinity"
+PROJECT = """\
+name: {name}
+services:
+  main:
+    image: {image}
+    init: true
+    restart: unless-stopped
+    ports: ["{port}:8000"]
+    volumes: [data:/data]
+volumes: {{data: {{}}}}
+"""
+# From the board itself, for the times when nothing else reaches it.
+REQUEST = """
+import sys, urllib.request
+request = urllib.request.Request(sys.argv[2], method=sys.argv[1])
+print(urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=5).read().decode())
+"""
+
+
+class Board(Cluster):
+    """The cluster of one board, with the writes that each of the two projects has acknowledged, by its port."""
+
+    def __init__(self, lab):
+        super().__init__(lab)
+        self.releases = ledger.Repository(lab, APP)
+        self.writes = {OURS: set(), PLAIN: set()}
+
+    def start_projects(self):
+        self.releases.publish()
+        file = self.lab.folder / f"{APP}.yaml"
+        file.write_text(PROJECT.format(name=APP, image=self.releases.image, port=OURS))
+        self.must("deploy", str(file))
+        plain = PROJECT.format(name="plain", image=self.releases.image, port=PLAIN)
+        self.on(self.master, f"cat > /root/plain.yaml <<'END'\n{plain}END\ndocker compose -f /root/plain.yaml up -d")
+
+    def console(self, command):
+        """Run a command as at the board's keyboard."""
+        return engine.run(pi.find(engine.connect(), self.lab, self.master), command)
+
+    def request(self, method, port, path):
+        """Return the answer of a project at the board's own side of its port; None if there is none."""
+        try:
+            return json.loads(self.console(["python3", "-c", REQUEST, method, f"http://127.0.0.1:{port}/{path}"]))
+        except engine.LabError:
+            return None
+
+    def write(self, port):
+        """Return whether a project has acknowledged a new entry."""
+        name = secrets.token_hex(8)
+        if not self.request("POST", port, name):
+            return False
+        self.writes[port].add(name)
+        return True
+
+    def assert_keeps_up(self):
+        self.wait("the plain project", lambda: self.write(PLAIN), 300)
+        started = time.monotonic()
+        self.wait("our app", lambda: self.write(OURS), MAX_DELAY)
+        print(f"our app answers {time.monotonic() - started:.0f} s after the plain one")
+
+    def errors(self):
+        """Return the findings of `status` that are errors."""
+        findings = json.loads(self.rpiomega("status", "--json").stdout)["findings"]
+        return [finding for finding in findings if finding["severity"] == "error"]
+
+    def follow_hints(self, cause):
+        """Once `status` reports the check `cause`, type the hint of each first error. Return the outputs."""
+        self.wait(f"status to report {cause}", lambda: cause in [error["check"] for error in self.errors()])
+        typed = []
+        while errors := self.errors():
+            assert len(typed) < MAX_COMMANDS, (typed, errors)
+            program, *words = errors[0]["hint"].split()
+            assert program == "rpiomega", errors
+            typed.append(self.must(*words, "--yes"))
+        return typed
+
+    def assert_healthy(self):
+        self.wait_for_status()
+        self.assert_keeps_up()
+        for port, acknowledged in self.writes.items():
+            (stored,) = self.request("GET", port, "entries")["stores"]
+            assert acknowledged <= set(stored)
+
+    def answers_at(self, address):
+        try:
+            return household.request("GET", f"http://{address}:{OURS}/", 5)
+        except (engine.LabError, http.client.HTTPException):
+            return None
+
+
+@pytest.fixture(scope="module")
+def started_board(restore_lab):
+    board = Board(restore_lab("single"))
+    board.start_projects()
+    board.assert_keeps_up()
+    return board
+
+
+@pytest.fixture
+def board(started_board):
+    yield started_board
+    started_board.assert_healthy()
+
+
+def test_y1_the_swarms_certificate_has_expired(board):
+    aging.expire_swarm_certificate(board, board.master)
+    reboot(board.lab, board.master)
+    board.assert_keeps_up()
+
+    (row,) = json.loads(board.must("ps", "--json"))
+    assert (row["name"], row["running"]) == (APP, 1)
+    assert "is ready" in board.must("logs", APP)
+    board.must("stop", APP)
+    assert not board.write(OURS)
+    board.must("start", APP)
+    assert board.write(OURS)
+
+    board.follow_hints("damaged")
+    assert aging.days_left(board, board.master) > 3600
+
+
+@pytest.mark.parametrize("damage", [aging.damage_swarm_log, aging.damage_consul_log])
+def test_y2_a_raft_log_is_damaged(board, damage):
+    board.on(board.master, BY_HAND)
+    board.wait("its task", lambda: board.on(board.master, "docker ps -q --filter name=by-hand"))
+    damage(board, board.master)
+    reboot(board.lab, board.master)
+    board.assert_keeps_up()
+
+    (output,) = board.follow_hints("damaged")
+    assert "service by-hand" in output
+    kept = re.search(r"/var/lib/rpiomega/before-rebuild/\w+", output)[0]
+    board.on(board.master, f"test -d {kept}/swarm/raft -a -d {kept}/consul/raft")
+
+
+def test_y4_a_power_cut_empties_a_layer_that_was_just_pulled(board):
+    board.releases.publish()
+    emptied = shortages.cut_power_after_pull(board, board.master, board.command("update", APP))
+    assert any(path.endswith("/ledger.py") for path in emptied)
+    board.assert_keeps_up()
+    board.wait_for_status()
+    board.must("update", APP)
+    assert board.request("GET", OURS, "")["release"] == board.releases.latest
+
+
+def test_y5_an_app_takes_all_memory(board):
+    shortages.exhaust_memory(board, board.master, f"{APP}-main-1")
+    board.assert_keeps_up()
+    findings = json.loads(board.rpiomega("status", "--json").stdout)["findings"]
+    assert f"{APP}_main" in [item["message"].split()[0] for item in findings if item["check"] == "out-of-memory"]
+
+
+def test_y6_unused_images_fill_the_card_and_then_it_is_full(board):
+    node = board.master
+    board.releases.publish()
+    with shortages.small_card(board, node):
+        unused = shortages.add_unused_image(board, node)
+        shortages.fill_card(board, node, free=150 * shortages.MB)
+        board.assert_keeps_up()
+        board.wait_in_service()
+        before = board.on(node, "docker images --quiet --no-trunc").split()
+        board.must("update", APP)
+        assert set(before) - set(board.on(node, "docker images --quiet --no-trunc").split()) == {unused}
+        assert board.request("GET", OURS, "")["release"] == board.releases.latest
+
+        shortages.empty_card(board, node)
+        shortages.fill_card(board, node)
+        assert board.request("GET", PLAIN, "") and board.request("GET", OURS, "")
+        assert "space" in [error["check"] for error in board.errors()]
+        board.on(node, "systemctl restart docker", check=False)
+        if board.request("GET", PLAIN, ""):
+            board.wait("our app", lambda: board.request("GET", OURS, ""), MAX_DELAY)
+
+
+def test_a_boot_without_a_network(board):
+    with aging.booted_without_network(board, board.master):
+        board.assert_keeps_up()
+
+
+def test_y3_a_new_router(board):
+    former = board.lab
+    board.must("deploy", str(former.folder / f"{APP}.yaml"), "--address", former.address(APP_HOST))
+    board.lab = new_router.swap_router(former)
+    board.assert_keeps_up()
+    assert "new-router" in board.errors()[0]["hint"]
+
+    new_router.edit_site(board.lab, former)
+    board.must("up", "--yes")
+    assert board.answers_at(board.lab.address(APP_HOST))
