@@ -88,6 +88,7 @@ def card_full_of_images(cluster, node, free=150 * MB, unused=400 * MB):
     """
     _without_docker(cluster, node, create)
     try:
+        cluster.wait_for_status()  # later, it reports the full disk
         cluster.on(node, fill, timeout=300)
         yield image
     finally:
@@ -132,20 +133,20 @@ def _small_board(board_id):
 @contextlib.contextmanager
 def _small_container(board_id, container_id):
     (parent,) = CGROUPS.glob(f"memory/*/*{board_id}*")
-    (scope,) = CGROUPS.glob(f"unified/rpiomega-lab/*/*/system.slice/docker-{container_id}.scope")
-    cgroup = parent / scope.name
+    cgroup = parent / f"docker-{container_id}.scope"
     cgroup.mkdir()
     try:
         (cgroup / "memory.swappiness").write_text("0")
         (cgroup / "memory.limit_in_bytes").write_text("200M")
-        _move_processes(scope, cgroup)
+        _move_processes(container_id, parent, cgroup)
         yield
     finally:
-        _move_processes(cgroup, parent)
+        _move_processes(container_id, cgroup, parent)
         cgroup.rmdir()
 
 
-def _move_processes(source, target):
+def _move_processes(container_id, source, target):
     for pid in (source / "cgroup.procs").read_text().split():
-        with contextlib.suppress(ProcessLookupError):
-            (target / "cgroup.procs").write_text(pid)
+        with contextlib.suppress(ProcessLookupError, FileNotFoundError):
+            if container_id in Path(f"/proc/{pid}/cgroup").read_text():
+                (target / "cgroup.procs").write_text(pid)
