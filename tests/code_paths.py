@@ -169,7 +169,7 @@ LONG_FILES = {
         "bootstrap/*/rebuild*.py",
         "bootstrap/*/renumber*.py",
     ],
-    "lab/test_rebuild.py": ["bootstrap/*/rebuild*.py", "*/damage.py", "tests/lab/aging.py"],
+    "lab/test_rebuild.py": ["bootstrap/*/rebuild*.py", "*/damage.py", "*/swarm_objects.py", "tests/lab/aging.py"],
     "lab/test_replicated_nodes.py": ["salt/replication", "bootstrap/*/actions/replication.py", *STORIES["eviction"]],
     "lab/test_salt_packages.py": ["bootstrap/*/salt_onedir.py", "salt/rpiomega/locks/onedir.txt"],
     "lab/test_slow_master.py": ["bootstrap/*/salt_config.py"],
