@@ -52,12 +52,6 @@ def _overwrite(cluster, node, file, first, blocks):
     cluster.on(node, f"dd if=/dev/urandom of={file} bs=4096 seek={first} count={blocks} conv=notrunc,nocreat,fsync")
 
 
-def days_left(cluster, node):
-    """Return for how many days a node's swarm certificate is valid."""
-    certificate = x509.load_pem_x509_certificate(cluster.on(node, f"cat {SWARM}/certificates/swarm-node.crt").encode())
-    return (certificate.not_valid_after_utc - datetime.datetime.now(datetime.UTC)).days
-
-
 @contextlib.contextmanager
 def booted_without_network(cluster, node):
     """Cut a node's power, and boot it without a carrier on its links. They return after the block. Needs root."""

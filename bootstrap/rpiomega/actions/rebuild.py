@@ -79,14 +79,16 @@ class Rebuild:
         self._survey = Survey(session.site, {}, {})
         self._plan = RebuildPlan()
         self._losses: list[str] = []
+        self._starts_apps = True
 
-    def check(self) -> None:
+    def check(self, with_clocks: bool = True) -> None:
         """Find each app's data, and print it with what will not return. Changes nothing, and needs only SSH.
 
+        :param with_clocks: False if a bootstrap will set the clocks first
         :raises NodesFailed: a node is unreachable, or could not join a swarm
         :raises Refused, BadInput: see `rebuild_plan.plan`
         """
-        survey = self._gather()
+        survey = self._gather(with_clocks)
         self._survey = replace(survey, old_swarm=rebuild_plan.read_old_swarm(survey))
         self._plan = rebuild_plan.plan(self._survey, self.choices)
         self._losses = rebuild_plan.losses(self._survey)
@@ -107,8 +109,12 @@ class Rebuild:
         """Raise NodeError unless a node's `salt-call` reaches the master, as `build_phases` require."""
         self.session.node(row.name, row).call("test.ping", read_only=True)
 
-    def teardown_phases(self) -> list[AnyPhase]:
-        """Return the phases that end the old swarm and Consul. They need only SSH, and restart the apps."""
+    def teardown_phases(self, start_apps: bool = True) -> list[AnyPhase]:
+        """Return the phases that end the old swarm and Consul; the first only reads Consul. They need only SSH.
+
+        :param start_apps: False if the apps cannot start before the states are applied
+        """
+        self._starts_apps = start_apps
         master = self.session.site.master.name
         return [
             NodePhase("Save your keys from Consul", [master], self._export_keys),
@@ -149,7 +155,7 @@ class Rebuild:
                 lines.append(f"{name} is not in the new swarm; {hint}")
         return lines
 
-    def _gather(self) -> Survey:
+    def _gather(self, with_clocks: bool = True) -> Survey:
         session = self.session
         facts = {}
 
@@ -161,7 +167,8 @@ class Rebuild:
                     error.hint = f"switch it on; if it is lost, add --without {row.name}"
                 raise
             facts[row.name] = node.query(on_node.read_rebuild_facts)
-            require_able_to_join(session.site, row.name, facts[row.name], time.time())
+            now = time.time() if with_clocks else facts[row.name].now
+            require_able_to_join(session.site, row.name, facts[row.name], now)
 
         session.run(self.names, read, quiet=True).check()
         return Survey(session.site, records.read(session), facts)
@@ -176,7 +183,7 @@ class Rebuild:
         if row.name == self.session.site.master.name or row.name in self._survey.managers:
             row.notes.append(f"the old state is in {kept}")
         apps = [app for app, name in self._plan.nodes.items() if name == row.name and not self._plan.is_replicated(app)]
-        if apps and self.session.site.nodes[row.name].availability != "drain":
+        if self._starts_apps and apps and self.session.site.nodes[row.name].availability != "drain":
             row.notes += node.invoke(on_node.start_apps, apps)
 
     def _choose_data(self) -> None:

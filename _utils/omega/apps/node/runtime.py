@@ -469,7 +469,7 @@ class App:
 
     def pull(self, version: AppVersion, service: dict[str, Any]) -> str:
         """Pull the image of a service unless this node has it, and return its ID."""
-        reference = service["image"]
+        reference = version.located(service["image"])
         found = image(reference)
         if found and not durable_pull.is_pending(reference):
             return str(found["Id"])
