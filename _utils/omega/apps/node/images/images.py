@@ -103,7 +103,7 @@ def pull(version: AppVersion) -> dict[str, ImageFacts]:
 
 def foreign_architecture(service: dict[str, Any]) -> RegistryProblem | None:
     """Return why this node cannot run the image that it has for a service, or None. Not all registries tell before."""
-    built_for = runtime.image(service["image"]).get("Architecture")
+    built_for = (runtime.image(service["image"]) or {}).get("Architecture")
     if not built_for or "platform" in service:
         return None
     architecture = runtime.engine("GET", "/version")["Arch"]

@@ -132,7 +132,7 @@ def _images_of_services() -> list[str]:
 def _unused(versions: list[AppVersion], needed: list[str]) -> list[Image]:
     """Return the images other than those of any container, of these versions, of the supervisor, and `needed`."""
     used = {container["ImageID"] for container in runtime.containers()}
-    names = {image for version in versions for image in version.images}
+    names = {version.located(image) for version in versions for image in version.images}
     for name in {*names, *needed, naming.SUPERVISOR_IMAGE}:
         if image := runtime.image(name):
             used.add(image["Id"])
