@@ -16,10 +16,10 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from omega.apps import naming
-from omega.apps.node import data_phases, journal, logs, readiness, storage
+from omega.apps.node import data_phases, journal, logs, ports, readiness, storage
 from omega.apps.node.checkpoints import scope, store
 from omega.apps.node.checkpoints.model import ASIDE, INCOMING, POOL, RESTORE, ROLLBACK, UPDATE, Checkpoint, Kind
-from omega.apps.node.images import images
+from omega.apps.node.images import images, unused
 from omega.apps.node.journal import KEEPING, RESUMING, RETURNING, SAVING, SETTING_ASIDE, STARTING, ReleaseJournal
 from omega.apps.node.runtime import BACKUP_LOCK, App
 from omega.apps.node.startup import Startup, StillStarting, WaitPolicy
@@ -48,6 +48,7 @@ class ReleaseOptions:
     :param has_upload: the caller has uploaded files. Otherwise any upload is that of an interrupted deployment
     :param may_retry: without a checkpoint, count this as the first version if the previous one has never been ready
     :param is_first: count it so in any case, as after `receive`
+    :param is_rollback: it is an earlier version, which may lack a port of the present one
     """
 
     timeout: float
@@ -59,6 +60,7 @@ class ReleaseOptions:
     has_upload: bool = False
     may_retry: bool = False
     is_first: bool = False
+    is_rollback: bool = False
 
 
 @dataclass(frozen=True)
@@ -131,6 +133,9 @@ def _replace(app: App, previous: AppVersion, version: AppVersion, options: Relea
         entry = ReleaseJournal(
             SAVING, previous, version, options.timeout, options.unattended, stopped, pages, release=options.release
         )
+        if not source and not options.is_rollback:  # earlier data may have other settings
+            listeners = readiness.listeners_of(previous, readiness.inspect_containers(app))
+            entry = replace(entry, ports=ports.required(previous, version, listeners))
         _begin(app, entry, options.trees)
     except (Failure, OSError, Cancelled) as error:
         return Activation(_cause(error), is_active=False, has_run=False, outcome="nothing was changed")
@@ -198,7 +203,7 @@ def _start(app: App, entry: ReleaseJournal, wait_policy: WaitPolicy) -> Activati
     version = entry.version
     result = Activation(stopped=entry.stopped, checkpoint=entry.checkpoint.id if entry.checkpoint else "")
     try:
-        Startup(app, version, wait_policy, pages=entry.pages).run()
+        Startup(app, version, wait_policy, pages=entry.pages, ports=entry.ports).run()
     except (StillStarting, Cancelled) as error:
         if wait_policy.while_working and isinstance(error, StillStarting):
             journal.close(app.name)
@@ -213,6 +218,9 @@ def _start(app: App, entry: ReleaseJournal, wait_policy: WaitPolicy) -> Activati
         last_lines = _failure_logs(app, version)
         return Activation(_cause(error), is_active=False, outcome=_roll_back(entry), logs=last_lines)
 
+    if version.id != entry.previous.id:
+        with contextlib.suppress(OSError):
+            unused.remember_previous(entry.previous)
     journal.close(app.name)
     if version.id != entry.previous.id or not app.data_state().deployed:
         _record_success(app, _describe_change(entry.previous, version))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shlex
+from collections import Counter
 from collections.abc import Iterator
 from typing import Any
 
@@ -30,6 +31,7 @@ def check(cluster: ClusterView) -> Iterator[Finding]:
         yield from _former_copies(cluster, name, service)
     yield from _unsupervised_apps(cluster)
     yield from _supervisor_images(cluster)
+    yield from _oom_kills(cluster)
     yield from _volume_copies(cluster)
     yield from _not_backed_up(cluster)
     yield from _anonymous_volumes(cluster)
@@ -67,8 +69,10 @@ def _no_answer(cluster: ClusterView, name: str, service: Service) -> Finding:
     nodes = [node.name for node in cluster.nodes_of(service)] or [cluster.reporting_manager]
     message = f"{name} is down: it runs, but does not answer at {service.silent}"
     hint = f"rpiomega logs {name}, then rpiomega restart {name}"
-    # While a node is offline, the likely cause is a task or a database on that node.
-    return Finding(nodes[0], "service", "error", message, hint, min(cluster.unreachable, default=""))
+    offline = min(cluster.unreachable, default="")
+    if offline:
+        message += f"; it may need a task or a database on {offline}"
+    return Finding(nodes[0], "service", "error", message, hint, offline)
 
 
 def _app_services(cluster: ClusterView, name: str, service: Service) -> Iterator[Finding]:
@@ -102,6 +106,17 @@ def _app_services(cluster: ClusterView, name: str, service: Service) -> Iterator
                 yield Finding(node.name, "stopped", "note", f"{name}_{key} is stopped", f"rpiomega start {name}")
 
 
+def _oom_kills(cluster: ClusterView) -> Iterator[Finding]:
+    """Yield what the kernel has killed for lack of memory, even if it runs again."""
+    for node, facts in cluster.facts.items():
+        for kill, count in Counter(facts.oom_kills).items():
+            cause = "reached its memory limit" if kill.at_limit else f"was the largest when {node} ran out of memory"
+            times = "once" if count == 1 else f"{count} times"
+            message = f"{kill.name} {cause}, and was killed ({times} in the last day)"
+            hint = "see `rpiomega help troubleshooting a-node-runs-out-of-memory`"
+            yield Finding(node, "out-of-memory", "warning", message, hint)
+
+
 def _former_copies(cluster: ClusterView, name: str, service: Service) -> Iterator[Finding]:
     """Yield the nodes that an app has not left completely, after an interrupted move or a restore elsewhere."""
     if not service.app_services:
@@ -130,7 +145,7 @@ def _unsupervised_apps(cluster: ClusterView) -> Iterator[Finding]:
     for node, facts in cluster.facts.items():
         for name, app in facts.apps.items():
             if name not in cluster.services and not app.is_busy and (app.phase or app.count_running(app.services)):
-                message = f"{name} has no supervisor: its deployment or its removal has not finished"
+                message = f"{name} has no supervisor: its deployment or its removal was probably interrupted"
                 hint = f"in its project's folder: rpiomega deploy; to remove it after that: rpiomega rm {name}"
                 yield Finding(node, "service", "warning", message, hint)
 

@@ -12,10 +12,11 @@ from dataclasses import dataclass, field
 from typing import Annotated, Any, Optional
 
 from omega.apps.naming import APP_LABEL
-from omega.apps.node import crashes, inspection, replicas, runtime
+from omega.apps.node import crashes, inspection, oom_kills, replicas, runtime
 from omega.apps.node.crashes import Crashes
+from omega.apps.node.oom_kills import OomKill
 from omega.apps.state import AppState
-from omega.core import dockerd, events, layout, mounts, remote_placement, service_data
+from omega.core import arp, dockerd, events, layout, mounts, remote_placement, service_data
 from omega.core.schema import Keys, Name
 from omega.master.unattended import journal
 from omega.master.unattended.notices import Notice
@@ -118,6 +119,7 @@ class ClusterStatus:
     :param anonymous: service -> container paths of its non-empty anonymous volumes
     :param apps: the apps on this node
     :param lacks_supervisor_image: so no app can start on this node
+    :param has_ingress: it holds the ingress address
     :param pool: its status of replication
     :param absent_disks: the mount points of /etc/fstab that are not mounted
     :param memory: app, stack or single service -> the bytes that its containers use on this node
@@ -145,7 +147,9 @@ class ClusterStatus:
     anonymous: dict[str, list[str]] = field(default_factory=dict)
     apps: dict[Name, AppState] = field(default_factory=dict)
     lacks_supervisor_image: bool = False
+    has_ingress: bool = False
     crashes: Crashes = field(default_factory=Crashes)
+    oom_kills: list[OomKill] = field(default_factory=list)
     pool: Optional[replicas.PoolState] = None
     absent_disks: list[str] = field(default_factory=list)
     memory: dict[str, int] = field(default_factory=dict)
@@ -190,6 +194,7 @@ def read_cluster_status(board: Board, ingress: str = "") -> ClusterStatus:
         **(_apps() if info and board.live else {}),
         log=events.read(board.path(events.PATH)),
         update_problems=journal.open_problems() if board.live else [],
+        has_ingress=bool(ingress) and board.live and arp.is_own_address(ingress),
         pool=replicas.read_status() if board.live else None,
         damage=damage.find(board, info, consul.error),
         busy=api.busy_daemon(board),  # after all queries
@@ -285,11 +290,12 @@ def _volumes(board: Board) -> dict[str, Any]:
 
 
 def _apps() -> dict[str, Any]:
-    """Return `apps`, `lacks_supervisor_image`, `crashes` and `absent_disks` of ClusterStatus."""
+    """Return `apps`, `lacks_supervisor_image`, `crashes`, `oom_kills` and `absent_disks` of ClusterStatus."""
     return {
         "apps": inspection.states(),
         "lacks_supervisor_image": runtime.lacks_supervisor_image(),
         "crashes": crashes.read(),
+        "oom_kills": oom_kills.read(),
         "absent_disks": sorted({*mounts.expected()} - mounts.known().keys()),
     }
 
