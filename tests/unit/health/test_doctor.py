@@ -118,7 +118,7 @@ FAULTS = [
 ]
 
 
-@pytest.mark.parametrize(("path", "value", "check", "severity"), FAULTS)
+@pytest.mark.parametrize(("path", "value", "check", "severity"), FAULTS, ids=[path for path, *_ in FAULTS])
 def test_each_fault_causes_exactly_its_finding(path, value, check, severity):
     section = facts = healthy()
     *parents, key = path.split()
