@@ -64,7 +64,7 @@ def version_of(image=OLD, mounts=None, **fields):
     if mounts is None:
         mounts = [bind(f"{FOLDER}/db"), bind(PHOTOS)]
     service = {"image": image, "labels": {}, "volumes": mounts, "environment": {"PASSWORD": "hunter2"}}
-    service["network_mode"] = "host"
+    service["network_mode"] = "none"
     compose = {"name": APP, "services": {"web": service}, "volumes": {}, "networks": {}}
     return AppVersion(compose, forwards=[Forward("web", 80)], **fields).with_images({}, {})
 

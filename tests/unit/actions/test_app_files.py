@@ -58,6 +58,7 @@ def test_a_volume_of_an_image_does_not_hide_another_mount():
 def test_a_route_prefers_the_own_network_of_an_app(service, expected):
     version = version_of()
     version.compose["networks"] = {"proxy": {"name": "proxy", "external": True}, "own": {"name": "shop_own"}}
+    del version.services["web"]["network_mode"]
     version.services["web"].update(service)
     assert version.endpoint("web") == expected
 

@@ -148,7 +148,7 @@ def test_a_new_app_has_its_supervisor_before_any_wait_and_otherwise_gets_it_once
     facts = DeployFacts(cluster.site, cluster.placement, record_of(version_of()), None, NodeReport())
     plan_deploy(replace(facts, name_search=PortSearch(plan(service), lambda *_: named, yes=True))).run(cluster)
     assert [call.function for call in cluster.calls].count("deploy_supervisor") == deployments
-    assert (cluster.record, cluster.supervisor, cluster.nodes["a"].installed) == (named, named.compose, named.version)
+    assert (cluster.record, cluster.supervisor, cluster.nodes["a"].installed) == (named, named.routes, named.version)
 
 
 def test_a_node_cannot_choose_another_port(search):
