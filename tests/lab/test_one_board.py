@@ -178,9 +178,10 @@ def test_y6_unused_images_fill_the_card_and_then_it_is_full(board):
         shortages.fill_card(board, node, free=150 * shortages.MB)
         board.assert_keeps_up()
         board.wait_in_service()
-        before = board.on(node, "docker images --quiet --no-trunc").split()
+        before = board.on(node, "docker images --all --quiet --no-trunc").split()
         board.must("update", APP)
-        assert set(before) - set(board.on(node, "docker images --quiet --no-trunc").split()) == {unused}
+        after = board.on(node, "docker images --all --quiet --no-trunc").split()
+        assert set(before) - set(after) == {unused}
         assert board.request("GET", OURS, "")["release"] == board.releases.latest
 
         shortages.empty_card(board, node)
