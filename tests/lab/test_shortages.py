@@ -58,8 +58,8 @@ def test_a_layer_that_a_power_cut_has_emptied_is_pulled_again(cluster, releases)
 def test_an_unused_image_makes_way_for_an_update(cluster, releases):
     releases.publish()
     with shortages.card_full_of_images(cluster, NODE) as unused:
-        before = cluster.on(NODE, "docker images --quiet --no-trunc").split()
+        before = cluster.on(NODE, "docker images --all --quiet --no-trunc").split()
         unused_id = cluster.on(NODE, f"docker images --quiet --no-trunc {unused}")
         cluster.must("update", APP)
-        assert set(before) - set(cluster.on(NODE, "docker images --quiet --no-trunc").split()) == {unused_id}
+        assert set(before) - set(cluster.on(NODE, "docker images --all --quiet --no-trunc").split()) == {unused_id}
         assert running_release(cluster) == releases.latest
