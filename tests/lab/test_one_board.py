@@ -5,7 +5,6 @@ Wherever the plain one answers, ours does within a minute. Then at most two comm
 lead to a clean `status`, with each acknowledged write. The tests are steps, and each begins with a healthy board.
 """
 
-import http.client
 import json
 import secrets
 import time
@@ -51,6 +50,7 @@ class Board(Cluster):
         super().__init__(lab)
         self.releases = ledger.Repository(lab, APP)
         self.writes = {OURS: set(), PLAIN: set()}
+        self.hosts = dict.fromkeys((OURS, PLAIN), "127.0.0.1")
 
     def start_projects(self):
         self.releases.publish()
@@ -66,8 +66,9 @@ class Board(Cluster):
 
     def request(self, method, port, path):
         """Return the answer of a project at the board's own side of its port; None if there is none."""
+        url = f"http://{self.hosts[port]}:{port}/{path}"
         try:
-            return json.loads(self.console(["python3", "-c", REQUEST, method, f"http://127.0.0.1:{port}/{path}"]))
+            return json.loads(self.console(["python3", "-c", REQUEST, method, url]))
         except engine.LabError:
             return None
 
@@ -107,12 +108,6 @@ class Board(Cluster):
         for port, acknowledged in self.writes.items():
             (stored,) = self.request("GET", port, "entries")["stores"]
             assert acknowledged <= set(stored)
-
-    def answers_at(self, address):
-        try:
-            return household.request("GET", f"http://{address}:{OURS}/", 5)
-        except (engine.LabError, http.client.HTTPException):
-            return None
 
 
 @pytest.fixture(scope="module")
@@ -200,11 +195,17 @@ def test_a_boot_without_a_network(board):
 
 def test_y3_a_new_router(board):
     former = board.lab
-    board.must("deploy", str(former.folder / f"{APP}.yaml"), "--address", former.address(APP_HOST))
+    board.hosts[OURS] = former.address(APP_HOST)
+    board.must("deploy", str(former.folder / f"{APP}.yaml"), "--address", board.hosts[OURS])
+    aging.damage_swarm_log(board, board.master)  # the app's own address needs no swarm either
+    reboot(former, board.master)
+    board.assert_keeps_up()
+    assert household.request("GET", f"http://{board.hosts[OURS]}:{OURS}/")
+
     board.lab = new_router.swap_router(former)
     board.assert_keeps_up()
     assert "new-router" in board.errors()[0]["hint"]
-
     new_router.edit_site(board.lab, former)
     board.must("up", "--yes")
-    assert board.answers_at(board.lab.address(APP_HOST))
+    board.hosts[OURS] = board.lab.address(APP_HOST)
+    assert household.request("GET", f"http://{board.hosts[OURS]}:{OURS}/")
