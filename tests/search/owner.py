@@ -9,6 +9,7 @@ from types import SimpleNamespace
 
 from omega.apps import naming
 from omega.apps.node import control, inspection
+from omega.apps.records.record_store import AppRecord
 from omega.core import service_data
 from omega.core.errors import Failure
 from omega.plans import backups, kept, move, restore
@@ -177,7 +178,7 @@ def _deploy(cluster, project, options):
     request = DeployRequest(node=options.node, pull=options.pull, timeout=TIMEOUT)
     converted = convert(project)
     wanted = permissions.wanted(project, converted.compose, session.site, False, recorded)
-    record = replace(run._new_record(project, request, previous), permissions=wanted)
+    record = AppRecord(**vars(replace(run._new_record(project, request, previous), permissions=wanted)))
     consent = PermissionRequest(session, cluster, project.name, previous, set(options.allow))
     cluster.session = session
     lock = SimpleNamespace(publish=lambda progress: None)
