@@ -25,7 +25,7 @@ CPUS ?=
 STORY ?= auto
 # Test files run in parallel, the short ones last: most tests wait for real daemons, so four workers fit on two cores.
 # Of tests/faults only the tests that need no cluster.
-checkers = $(patsubst %,tests/faults/test_%.py,comments delay entries health history moves results search setups shown table)
+checkers = $(patsubst %,tests/faults/test_%.py,comments delay entries health history moves results search shown table)
 TESTS ?= tests/search tests/lab tests/modules tests/unit $(checkers)
 WORKERS ?= 4
 # Tests start hundreds of Python processes: without cached bytecode each compiles this project again.

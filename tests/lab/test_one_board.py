@@ -185,7 +185,10 @@ def test_y6_unused_images_fill_the_card_and_then_it_is_full(board):
         assert "space" in [error["check"] for error in board.errors()]
         board.on(node, "systemctl restart docker", check=False)
         if board.request("GET", PLAIN, ""):
-            board.wait("our app", lambda: board.request("GET", OURS, ""), MAX_DELAY)
+            try:
+                board.wait("our app", lambda: board.request("GET", OURS, ""), MAX_DELAY)
+            finally:
+                print(board.on(node, "journalctl -u rpiomega-autostart -n 20"))
 
 
 def test_a_boot_without_a_network(board):

@@ -1,6 +1,7 @@
 """An app starts without a supervisor on the node where it belongs, and nowhere else."""
 
 import socket
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -9,7 +10,7 @@ from simulated_docker import SimulatedNode, version_of
 from omega.apps import naming
 from omega.apps.node import assignment, autostart, control, departure, journal, recovery, release, supervisor, watcher
 from omega.apps.node.release import ReleaseOptions
-from omega.core import consul_agent, dockerd, files, local_api
+from omega.core import consul_agent, dockerd, files, layout, local_api
 
 LATE = 3 * autostart.GRACE_PERIOD
 
@@ -195,6 +196,16 @@ def test_the_source_of_an_interrupted_move_waits_for_the_swarm(boot):
     boot.cut_power()
     boot.run(lambda: recovery.attempt("shop"))
     assert (journal.phase("shop"), boot.node.running) == (journal.LEAVING, set())
+
+
+@pytest.mark.parametrize("free", [0, 2**30])
+def test_the_reserve_is_spent_only_on_a_full_card(boot, monkeypatch, free):
+    (reserve,) = Path(layout.APP_RELEASES).iterdir()
+    boot.cut_power()
+    monkeypatch.setattr(files, "free_bytes", lambda path: free)
+    boot.run()
+    boot.supervise()
+    assert reserve.exists() == bool(free)
 
 
 def test_a_manager_publishes_the_data_labels_but_nothing_without_a_leader(boot):

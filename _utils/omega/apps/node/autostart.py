@@ -14,7 +14,7 @@ import threading
 import time
 
 from omega.apps import naming
-from omega.apps.node import assignment, runtime, supervisor
+from omega.apps.node import assignment, runtime, start_reserve, supervisor
 from omega.apps.node.runtime import App
 from omega.core import events, files
 from omega.core.errors import Cancelled, Failure
@@ -49,6 +49,7 @@ def look_after(app: App) -> None:
         try:
             while True:
                 log.warning("%s: starting it without a supervisor", app.name)
+                start_reserve.release_if_full()
                 supervisor.start(app, pause)
                 # When a disk fails, `omega.apps.node.watcher` closes the gate, and then stops the app.
                 while os.path.isdir(naming.gate_of(app.name)) or app.interruptions():

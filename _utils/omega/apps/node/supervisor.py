@@ -14,7 +14,7 @@ import time
 from collections.abc import Callable
 
 from omega.apps import naming, validation
-from omega.apps.node import assignment, journal, requirements, runtime, start_failure
+from omega.apps.node import assignment, journal, requirements, runtime, start_failure, start_reserve
 from omega.apps.node.address import claims
 from omega.apps.node.runtime import App, AppError
 from omega.apps.node.sealed import copies
@@ -189,6 +189,7 @@ def main(action: str, name: str) -> None:
             assignment.forget(name)
         else:
             assignment.remember(name)
+            start_reserve.refill()
         print(_own_proxy_configuration(version), end="")
     else:
         stop(app)
