@@ -1,6 +1,6 @@
 """What the years do to a node: its certificate expires, a block of a Raft log is overwritten, or its network is gone.
 
-Each function takes a `lab_cluster.Cluster` and a node. After a damage, Docker is stopped there: reboot the node.
+Each function takes a `lab_cluster.Cluster` and a node. A damage takes effect at the next boot.
 """
 
 import contextlib
@@ -24,7 +24,6 @@ def expire_swarm_certificate(cluster, node):
 
     Only the Raft log has the CA's key, so the node's own key signs. Docker checks the dates before the signature.
     """
-    cluster.on(node, STOP_DOCKER)
     path = f"{SWARM}/certificates/swarm-node"
     key_pem = re.sub(r"(?m)^(kek-version|raft-dek.*?): .*\n+", "", cluster.on(node, f"cat {path}.key"))
     key = serialization.load_pem_private_key(key_pem.encode(), None)

@@ -158,6 +158,7 @@ def test_three_managers_keep_the_primary_of_a_replicated_app(restore_lab):
     cluster.wait("writes", lambda: plain.writes and replicated.writes)
     for node in cluster.names:
         aging.expire_swarm_certificate(cluster, node)
+        cluster.on(node, aging.STOP_DOCKER)
     for node in cluster.names:
         cluster.on(node, "systemctl start docker")
     cluster.wait("the hint", lambda: "hint: rpiomega rebuild" in cluster.rpiomega("status").stdout)

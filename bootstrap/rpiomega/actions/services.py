@@ -212,6 +212,7 @@ def read_swarm_or_nodes(
             raise
         session.warn(
             f"warning: {refusal.message}",
+            *getattr(refusal, "__notes__", ()),
             "names, stacks and replicated apps need the swarm, and are left out: see `rpiomega status`",
         )
         return overview
