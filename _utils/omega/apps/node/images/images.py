@@ -91,6 +91,7 @@ def pull(version: AppVersion) -> dict[str, ImageFacts]:
     if not all(runtime.image(image) for image in version.images):
         missing = _read_missing(version.images, version.logins)
         if image_space.shortage(missing):
+            check_space(version.images, version.logins)  # remove nothing in vain
             unused.free_space(version.images)
             image_space.require(missing)
         app.compose(version, "config", "--quiet")
