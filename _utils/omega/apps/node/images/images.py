@@ -91,7 +91,7 @@ def pull(version: AppVersion) -> dict[str, ImageFacts]:
     if not all(runtime.image(image) for image in version.images):
         missing = _read_missing(version.images, version.logins)
         if image_space.shortage(missing):
-            check_space(version.images, version.logins)  # remove nothing in vain
+            image_space.require(missing, _reclaimable(version.images))  # remove nothing in vain
             unused.free_space(version.images)
             image_space.require(missing)
         app.compose(version, "config", "--quiet")
@@ -119,7 +119,11 @@ def check_space(images: list[str], logins: dict[str, Any]) -> None:
         return
     missing = _read_missing(images, logins)
     if image_space.shortage(missing):
-        image_space.require(missing, sum(image["Size"] for image in unused.dispensable(images)))
+        image_space.require(missing, _reclaimable(images))
+
+
+def _reclaimable(needed: list[str]) -> int:
+    return sum(image["Size"] for image in unused.dispensable(needed))
 
 
 def _read_missing(images: list[str], logins: dict[str, Any]) -> list[remote_image.RemoteImage]:
