@@ -1,4 +1,4 @@
-"""`rpiomega rebuild`: builds the swarm and Consul anew on the running boards.
+"""`rpiomega rebuild`: recreates the swarm and Consul on the running boards.
 
 The states create both from the site file, and the services from the master's records. Only the place of each app's
 data is in neither: `rebuild_plan` derives it from the cards. Nothing is read from an earlier run, so the same command

@@ -67,7 +67,7 @@ SECTIONS = {
         "rebalance": "Spread the tasks of services evenly over the nodes.",
         "backup": "Back up the nodes and the master, and test the backups.",
         "restore": "Restore apps, files, volumes, a node or the cluster from backups.",
-        "rebuild": "Build the swarm and Consul anew on the running boards.",
+        "rebuild": "Recreate the swarm and Consul on the running boards.",
     },
     "Manage nodes": {
         "cloud": "Add AWS and Google Cloud instances as workers, and delete them.",

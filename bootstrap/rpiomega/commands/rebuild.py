@@ -22,7 +22,7 @@ from rpiomega.remote.session import Session
 @click.option("--without", multiple=True, metavar="NODE", help="Leave out a node that is lost.")
 @options.pass_session
 def rebuild(session: Session, data: tuple[str, ...], without: tuple[str, ...]) -> None:
-    """Build the swarm and Consul anew on the running boards.
+    """Recreate the swarm and Consul on the running boards.
 
     Cures an expired certificate or a damaged Raft log. It needs no backup, and changes no app's data. Before it asks,
     it lists what was made by hand and will not return. Run the command again after an interruption.
