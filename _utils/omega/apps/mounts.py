@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from omega.apps import naming
-from omega.core import files, layout
+from omega.core import dockerd, files, layout
 from omega.core.errors import Failure
 from omega.core.service_data import bound_folder, is_system_path, within
 from omega.repository import backup_disk
@@ -321,8 +321,7 @@ def _neighbour_problem(mount: _ResolvedMount, neighbour: _ResolvedMount) -> str:
 def docker_directories() -> list[str]:
     """Return where this node keeps its containers. The owner may have moved them to a disk."""
     try:
-        settings = json.loads(files.read(layout.DOCKER_CONFIG) or "{}")
+        config = files.read(layout.DOCKER_CONFIG)
     except (OSError, ValueError):
-        settings = {}
-    data_root = settings.get("data-root") or layout.DEFAULT_DOCKER_ROOT
-    return [real_path(data_root), real_path(layout.DEFAULT_CONTAINERD_ROOT)]
+        config = None
+    return [real_path(dockerd.data_root(config)), real_path(layout.DEFAULT_CONTAINERD_ROOT)]

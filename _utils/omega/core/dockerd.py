@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import json
 import os
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from omega.core import files, rfc3339
+from omega.core import files, layout, rfc3339
 
 SOCKET = "/run/docker.sock"
 PID_FILE = "/run/docker.pid"
@@ -27,6 +28,14 @@ def is_running() -> bool:
     """Return whether dockerd has a process. A connection to its socket would start one that was stopped on purpose."""
     pid = (files.read(PID_FILE) or "").strip()
     return bool(pid) and os.path.isdir(f"/proc/{pid}")
+
+
+def data_root(config: str | None) -> str:
+    """Return the engine's data directory from the text of daemon.json, which may be missing or damaged."""
+    try:
+        return str(json.loads(config or "{}").get("data-root") or layout.DEFAULT_DOCKER_ROOT)
+    except (ValueError, AttributeError):
+        return layout.DEFAULT_DOCKER_ROOT
 
 
 def swarm_state(swarm: dict[str, Any]) -> str:

@@ -111,7 +111,7 @@ def proxy() -> str:
 
 def storage() -> str:
     """Probe the file systems of Docker and of the apps. A full pool is no problem: the app must run to delete data."""
-    docker_root = json.loads(files.read(layout.DOCKER_CONFIG) or "{}").get("data-root", layout.DEFAULT_DOCKER_ROOT)
+    docker_root = dockerd.data_root(files.read(layout.DOCKER_CONFIG))
     system = (os.path.dirname(layout.APP_VERSIONS), docker_root)
     for folder in (*system, layout.APP_DATA, layout.POOL):
         try:

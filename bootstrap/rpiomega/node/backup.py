@@ -12,7 +12,7 @@ import time
 from dataclasses import dataclass, field
 from typing import Annotated, Any, Optional
 
-from omega.core import files, layout
+from omega.core import dockerd, files, layout
 from omega.core.schema import Keys, Timestamp
 from omega.repository import disk_health, generations
 from omega.repository.backup_state import StateFile, invalid_keys
@@ -106,7 +106,7 @@ def _probe_disk(board: Board, state: dict[str, Any]) -> DiskHealth | None:
     disk = document(board, SERVER_SETTINGS)[0].get("disk")
     if not disk:
         return None
-    docker_root = document(board, layout.DOCKER_CONFIG)[0].get("data-root", layout.DEFAULT_DOCKER_ROOT)
+    docker_root = dockerd.data_root(board.read(layout.DOCKER_CONFIG))
     return disk_health.probe(disk, [*state.get("binds", ()), f"{docker_root}/volumes"])
 
 

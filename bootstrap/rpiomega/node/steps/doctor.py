@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import json
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
@@ -11,7 +10,7 @@ from typing import Annotated, Any, Optional
 
 from omega.apps.node import replicas, requirements
 from omega.apps.node.requirements import Fault
-from omega.core import layout
+from omega.core import dockerd, layout
 from omega.core.schema import Ipv4Address, Keys, Name, Timestamp
 from omega.monitoring import certificates
 from omega.swarm import overlay_mtu
@@ -68,6 +67,7 @@ def examine_board(board: Board, apt_proxy: str, remote_nodes: list[str], tunnel_
     :param remote_nodes: the names of the site's remote nodes if this node is a manager
     :param tunnel_mtu: the MTU of the tunnel to them, in bytes
     """
+    docker_root = dockerd.data_root(board.read(layout.DOCKER_CONFIG))  # not from dockerd, which may be what hangs
     return BoardFacts(
         container=board.container(),
         machine_id=(board.read("/etc/machine-id") or "").strip(),
@@ -77,7 +77,7 @@ def examine_board(board: Board, apt_proxy: str, remote_nodes: list[str], tunnel_
         memory_mb=system.memory_mb(),
         power=system.power(board),
         clock=system.clock(board),
-        file_systems=storage.file_systems(board, [_docker_root(board)]),
+        file_systems=storage.file_systems(board, [docker_root]),
         latency=storage.write_latency(board),
         dns_error=system.dns_error(board, apt_proxy),
         vxlan_error=system.vxlan_error(board),
@@ -100,13 +100,6 @@ def _certificates() -> dict[str, float]:
     with contextlib.suppress(OSError, ValueError, LookupError, subprocess.SubprocessError):
         found.update(certificates.expiries())
     return found
-
-
-def _docker_root(board: Board) -> str:
-    """Read the file, because dockerd may be what hangs."""
-    with contextlib.suppress(ValueError):
-        return str(json.loads(board.read(layout.DOCKER_CONFIG) or "{}").get("data-root", layout.DEFAULT_DOCKER_ROOT))
-    return layout.DEFAULT_DOCKER_ROOT
 
 
 def _oversized_networks(board: Board, remote_nodes: list[str], tunnel_mtu: int) -> list[OversizedNetwork]:

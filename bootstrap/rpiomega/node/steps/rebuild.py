@@ -54,7 +54,7 @@ class RebuildFacts:
 
 def read_rebuild_facts(board: Board) -> RebuildFacts:
     """Return which data this node has, and what it knows of the old swarm."""
-    root = _data_root(board)
+    root = dockerd.data_root(board.read(layout.DOCKER_CONFIG))
     nodes, _ = api.docker(board, "/nodes")
     if nodes:
         objects = swarm_objects.collect(lambda kind: api.docker(board, f"/{kind}")[0] or [])
@@ -80,11 +80,6 @@ def _remembered_records() -> dict[str, Record]:
     return {name: record for name, record in found.items() if record.epoch}
 
 
-def _data_root(board: Board) -> str:
-    settings = json.loads(board.read(layout.DOCKER_CONFIG) or "{}")
-    return str(settings.get("data-root") or layout.DEFAULT_DOCKER_ROOT)
-
-
 def export_consul_keys(board: Board) -> bool:
     """On the master: save the owner's keys for the new Consul. Return False if the old one cannot be read."""
     token = (board.read(layout.CONSUL_MANAGEMENT_TOKEN) or "").strip()
@@ -103,7 +98,7 @@ def set_state_aside(board: Board) -> str:
 
     Docker restarts. Consul's agent and the replication daemon stay off until the states are applied.
     """
-    root = _data_root(board)
+    root = dockerd.data_root(board.read(layout.DOCKER_CONFIG))
     os.makedirs(board.path(layout.KEPT_STATE), 0o700, exist_ok=True)
     kept = files.free_name(f"{layout.KEPT_STATE}/{time.strftime('%Y%m%dT%H%M%S')}", exists=board.exists)
     os.mkdir(board.path(kept), 0o700)
