@@ -140,8 +140,7 @@ def gather(
             root = info["DockerRootDir"]
             manager = bool((info.get("Swarm") or {}).get("ControlAvailable"))
             volumes = _list_volumes(client)
-            # Only managers can read services; a worker sees only container labels.
-            specs = {item["ID"]: item["Spec"] for item in client.api.services()} if manager else {}
+            specs = _service_specs(client) if manager else {}
             services = {service_id: spec.get("Labels") or {} for service_id, spec in specs.items()}
             containers = _list_containers(client, services)
         volumes += _bind_mounts(containers, specs.values(), binds, mounts)
@@ -175,6 +174,15 @@ def real_claims(versions: Iterable[AppVersion]) -> list[Claim]:
     """Return the claims of versions with their links resolved. Touches no share."""
     shares = [point for point, kind in mounted().items() if is_remote(kind)]
     return [replace(claim, path=real_path(claim.path, shares)) for claim in all_claims(versions)]
+
+
+def _service_specs(client: DockerClient) -> dict[str, dict[str, Any]]:
+    """Return {ID: spec}. Without a leader the apps still run, so a manager makes do with containers, like a worker."""
+    try:
+        with engine.api_errors("cannot list the swarm's services"):
+            return {item["ID"]: item["Spec"] for item in client.api.services()}
+    except engine.EngineError:
+        return {}
 
 
 def _list_volumes(client: DockerClient) -> tuple[Volume, ...]:
