@@ -70,15 +70,16 @@ def revoke(node):
 
 
 @execution.errors_of_node
-def rotate_consul(rebuild=False):
+def rotate_consul(rebuild=False, compromised=True):
     """
     Generate a new gossip key for Consul. Run this on the master, then apply the state ``consul`` on all nodes at once.
 
     The key reaches the nodes in their pillars. ``consul keyring`` would send it to every agent that has the old key.
 
     :param rebuild: also generate a new CA and new tokens. The agents then discard their data and form a new cluster,
-        which gets a copy of the key/value store. Tokens and policies that you created yourself are lost. The CA for
-        .local names, and the CA and push password of the registry for built images, are replaced too
+        which gets a copy of the key/value store. Tokens and policies that you created yourself are lost
+    :param compromised: with ``rebuild``, also replace a manager's other secrets: the CA for .local names, and the CA
+        and push password of the registry for built images
     :return: True
     :raises CommandExecutionError: this is not the master; with ``rebuild``, Consul is unavailable
 
@@ -88,7 +89,8 @@ def rotate_consul(rebuild=False):
 
         salt rpiomega-master rpiomega.rotate_consul
     """
-    removal_node.rotate_secrets(removal_node.clients(__opts__, __pillar__, management=True), bool(rebuild))
+    client = removal_node.clients(__opts__, __pillar__, management=True)
+    removal_node.rotate_secrets(client, bool(rebuild), compromised=bool(compromised))
     return True
 
 

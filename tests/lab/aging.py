@@ -35,6 +35,12 @@ def expire_swarm_certificate(cluster, node):
     cluster.on(node, f"cat >{path}.crt <<'PEM'\n{pem}PEM")
 
 
+def days_left(cluster, node):
+    """Return the days until the node's certificate expires."""
+    certificate = x509.load_pem_x509_certificate(cluster.on(node, f"cat {SWARM}/certificates/swarm-node.crt").encode())
+    return (certificate.not_valid_after_utc - datetime.datetime.now(datetime.UTC)).days
+
+
 def damage_swarm_log(cluster, node):
     """Overwrite the second block of the newest file of the swarm's Raft log."""
     cluster.on(node, STOP_DOCKER)

@@ -6,7 +6,10 @@ lead to a clean `status`, with each acknowledged write. The tests are steps, and
 """
 
 import json
+import re
 import secrets
+import signal
+import subprocess
 import time
 
 import aging
@@ -34,6 +37,24 @@ services:
     ports: ["{port}:8000"]
     volumes: [data:/data]
 volumes: {{data: {{}}}}
+"""
+STACK = """\
+name: shop
+services:
+  db:
+    image: python:3-slim
+    command: sleep infinity
+    init: true
+    volumes: [data:/data]
+    deploy: {{placement: {{constraints: [node.hostname == {node}]}}}}
+volumes: {{data: {{}}}}
+"""
+BY_HAND = """
+docker service create --detach --name by-hand --replicas 0 python:3-slim
+echo text | docker secret create by-hand -
+docker network create --driver overlay by-hand
+docker node update --label-add by-hand=yes $(hostname)
+salt-call swarm.end_maintenance  # the job that runs every five minutes
 """
 # From the board itself, for the times when nothing else reaches it.
 REQUEST = """
@@ -86,21 +107,27 @@ class Board(Cluster):
         self.wait("our app", lambda: self.write(OURS), MAX_DELAY)
         print(f"our app answers {time.monotonic() - started:.0f} s after the plain one")
 
-    def errors(self):
-        """Return the findings of `status` that are errors."""
-        findings = json.loads(self.rpiomega("status", "--json").stdout)["findings"]
+    def errors(self, command="status"):
+        """Return the findings of `status` or `doctor` that are errors."""
+        findings = json.loads(self.rpiomega(command, "--json").stdout)["findings"]
         return [finding for finding in findings if finding["severity"] == "error"]
 
     def follow_hints(self, cause):
-        """Once `status` reports the check `cause`, type the hint of each first error."""
+        """Once `status` reports the check `cause`, type the hint of each first error. Return the output."""
         self.wait(f"status to report {cause}", lambda: cause in [error["check"] for error in self.errors()])
-        typed = []
+        outputs = []
         while errors := self.errors():
-            assert len(typed) < MAX_COMMANDS, (typed, errors)
+            assert len(outputs) < MAX_COMMANDS, errors
             program, *words = errors[0]["hint"].split()
             assert program == "rpiomega", errors
-            self.must(*words, "--yes")
-            typed.append(words)
+            outputs.append(self.must(*words, "--yes"))
+        return "".join(outputs)
+
+    def assert_hints_agree(self):
+        """Assert that `doctor` and `apply` lead where `status` does, and not in a circle."""
+        self.wait("doctor to report damage", lambda: "damaged" in [error["check"] for error in self.errors("doctor")])
+        (hint,) = {error["hint"] for command in ("status", "doctor") for error in self.errors(command)}
+        assert hint in self.rpiomega("apply", timeout=120).stdout
 
     def assert_healthy(self):
         self.wait_for_status()
@@ -125,6 +152,7 @@ def board(started_board):
 
 
 def test_y1_the_swarms_certificate_has_expired(board):
+    board.on(board.master, BY_HAND)
     aging.expire_swarm_certificate(board, board.master)
     reboot(board.lab, board.master)
     board.assert_keeps_up()
@@ -137,7 +165,13 @@ def test_y1_the_swarms_certificate_has_expired(board):
     board.must("start", APP)
     assert board.write(OURS)
 
-    board.follow_hints("damaged")
+    board.assert_hints_agree()
+    output = board.follow_hints("damaged")
+    lost = set(re.findall(r"(?m)^  (\w+) ([\w-]+)", output))
+    assert lost == {(kind, "by-hand") for kind in ("service", "secret", "network", "label")}
+    kept = re.search(r"/var/lib/rpiomega/before-rebuild/\w+", output)[0]
+    board.on(board.master, f"test -d {kept}/swarm/raft -a -d {kept}/consul/raft")
+    assert aging.days_left(board, board.master) > 3600
 
 
 @pytest.mark.parametrize("damage", [aging.damage_swarm_log, aging.damage_consul_log])
@@ -145,7 +179,26 @@ def test_y2_a_raft_log_is_damaged(board, damage):
     damage(board, board.master)
     reboot(board.lab, board.master)
     board.assert_keeps_up()
+    board.assert_hints_agree()
     board.follow_hints("damaged")
+
+
+def test_a_power_cut_interrupts_a_rebuild_and_a_stack_keeps_its_volume(board):
+    file = board.lab.folder / "shop.yaml"
+    file.write_text(STACK.format(node=board.master))
+    board.must("deploy", str(file), "--kind=stack")
+    board.must("exec", "shop", "db", "--", "sh", "-c", "echo kept > /data/note")
+
+    environment = board.environment | {"PYTHONUNBUFFERED": "1"}
+    with subprocess.Popen(board.command("rebuild", "--yes"), stdout=subprocess.PIPE, env=environment) as run:
+        next(line for line in run.stdout if b"the old state is in" in line)
+        run.send_signal(signal.SIGKILL)
+    reboot(board.lab, board.master)
+    board.assert_keeps_up()
+    board.follow_hints("damaged")
+
+    assert board.must("exec", "shop", "db", "--", "cat", "/data/note").strip() == "kept"
+    board.must("rm", "shop", "--volumes", "--yes")
 
 
 def test_y4_a_power_cut_empties_a_layer_that_was_just_pulled(board):

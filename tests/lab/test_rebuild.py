@@ -1,23 +1,23 @@
-"""`rpiomega rebuild` after an expired certificate and a damaged Raft log, on one board and on three managers."""
+"""
+`rpiomega rebuild` on three managers and a worker, with a replicated app. One board is in test_one_board.py.
+
+The tests are steps, in their order. Clients write to all nodes throughout, so a second running copy would get writes.
+"""
 
 import itertools
 import json
-import re
-import signal
-import subprocess
 import time
 
 import aging
 import commands
 import ledger
 import pytest
-from lab_cluster import Cluster, reboot
+from lab_cluster import Cluster
 
 from rpiomega_lab import household
 
 pytestmark = pytest.mark.long
-PLAIN, REPLICATED = 8090, 8091  # the apps' ports
-KINDS = ("service", "secret", "network", "label")  # of BY_HAND
+PORTS = {"notes": 8090, "diary": 8091}  # the second app is replicated
 APP = """\
 name: {name}
 services:
@@ -28,147 +28,104 @@ services:
     volumes: [data:/data]
 volumes: {{data: {{}}}}
 """
-STACK = """\
-name: shop
-services:
-  db:
-    image: python:3-slim
-    command: sleep infinity
-    init: true
-    volumes: [data:/data]
-    deploy: {{placement: {{constraints: [node.hostname == {node}]}}}}
-volumes: {{data: {{}}}}
-"""
-BY_HAND = """
-docker service create --detach --name by-hand --replicas 0 python:3-slim
-echo text | docker secret create by-hand -
-docker network create --driver overlay by-hand
-docker node update --label-add by-hand=yes $(hostname)
-salt-call swarm.end_maintenance  # the job that runs every five minutes
-"""
 
 
-def deploy(cluster, name, port, *options):
-    repository = ledger.Repository(cluster.lab, name)
-    repository.publish()
-    file = cluster.lab.folder / f"{name}.yaml"
-    file.write_text(APP.format(name=name, image=repository.image, port=port))
-    cluster.must("deploy", str(file), *options)
+class Home(Cluster):
+    """The cluster, with a `ledger.Writer` for each app."""
 
+    def __init__(self, lab):
+        super().__init__(lab)
+        self.writers = {app: ledger.Writer(lab, self.names, port) for app, port in PORTS.items()}
 
-def assert_has_all_writes(cluster, writer, node):
-    writer.stop()
-    acknowledged = {write.name for write in writer.writes}
-    (stored,) = cluster.wait("the app", lambda: household.request("GET", f"{writer.urls[node]}/entries", 5))["stores"]
-    assert acknowledged
-    assert acknowledged <= set(stored)
-    assert {write.node for write in writer.writes} == {node}
+    def deploy_app(self, app, *options):
+        repository = ledger.Repository(self.lab, app)
+        repository.publish()
+        file = self.lab.folder / f"{app}.yaml"
+        file.write_text(APP.format(name=app, image=repository.image, port=PORTS[app]))
+        self.must("deploy", str(file), *options)
 
+    def wait_for_write(self, app, node):
+        now = time.monotonic()
+        writes = self.writers[app].writes
+        self.wait(f"{app} on {node}", lambda: any(write.time > now and write.node == node for write in writes))
 
-def longest_outage(writer, since):
-    """Return the longest time without a write after the monotonic time `since`, in seconds."""
-    times = [since, *(write.time for write in writer.writes if write.time > since), time.monotonic()]
-    return max(later - earlier for earlier, later in itertools.pairwise(times))
+    def assert_has_writes(self, app, *nodes):
+        """Assert that the app has run on these nodes in turn, and that the last has all writes that it acknowledged."""
+        self.wait_for_write(app, nodes[-1])
+        writer = self.writers[app]
+        writes = list(writer.writes)
+        assert tuple(node for node, _ in itertools.groupby(write.node for write in writes)) == nodes
+        (stored,) = household.request("GET", f"{writer.urls[nodes[-1]]}/entries", 5)["stores"]
+        assert {write.name for write in writes if write.node == nodes[-1]} <= set(stored)
+        (row,) = commands.parsed(self.rpiomega("ps", app, "--json"))
+        assert row["nodes"] == [nodes[-1]]
 
+    def has_copy(self, app):
+        (row,) = commands.parsed(self.rpiomega("ps", app, "--json"))
+        replica = row.get("replica")
+        return replica and replica["copy_age"] is not None and not replica["problem"]
 
-def wait_for_hint(cluster, command):
-    """Wait until `status` or `doctor` reports damage, and all its errors lead to a rebuild."""
+    def wait_for_hint(self):
+        """Wait until the first error of `status` leads to a rebuild."""
 
-    def is_unanimous():
-        findings = json.loads(cluster.rpiomega(command, "--json").stdout)["findings"]
-        print(findings)
-        hints = {finding["hint"] for finding in findings if finding["severity"] == "error"}
-        return hints == {"rpiomega rebuild"} and "damaged" in [finding["check"] for finding in findings]
+        def first_hint():
+            findings = json.loads(self.rpiomega("status", "--json").stdout)["findings"]
+            print(findings)
+            return findings and findings[0]["hint"]
 
-    cluster.wait(f"{command} to lead to a rebuild", is_unanimous, timeout=60)
-
-
-def days_left(cluster, node):
-    script = f"openssl x509 -noout -enddate -in {aging.SWARM}/certificates/swarm-node.crt | cut -d= -f2"
-    return int(cluster.on(node, f'echo $((($(date -d "$({script})" +%s) - $(date +%s)) / 86400))'))
+        self.wait("the hint", lambda: first_hint() == "rpiomega rebuild")
 
 
 @pytest.fixture(scope="module")
-def one_board(restore_lab):
-    cluster = Cluster(restore_lab("single"))
-    deploy(cluster, "notes", PLAIN)
-    return cluster
+def home(restore_lab):
+    home = Home(restore_lab("workers"))
+    _, second, third, worker = home.names
+    home.edit_site(replication={"size": "1G", "interval": 10})
+    home.must("apply")
+    home.deploy_app("notes", "--node", worker)
+    home.deploy_app("diary", "--node", second, "--replicate=auto")
+    home.wait_for_write("diary", second)
+    home.must("move", "diary", "--to", third, "--yes")
+    home.consul_kv("put mine/key value")
+    yield home
+    for writer in home.writers.values():
+        writer.stop()
 
 
-@pytest.mark.parametrize("damage", [aging.expire_swarm_certificate, aging.damage_swarm_log, aging.damage_consul_log])
-def test_on_one_board_the_hint_leads_to_a_clean_status_with_all_writes(one_board, damage):
-    cluster = one_board
-    node = cluster.master
-    writer = ledger.Writer(cluster.lab, [node], PLAIN)
-    cluster.on(node, BY_HAND)
-    cluster.wait("a write", lambda: writer.writes)
-    damage(cluster, node)
-    reboot(cluster.lab, node)
-    booted = time.monotonic()
-    cluster.wait("the app to start by itself", lambda: writer.writes[-1].time > booted)
-    wait_for_hint(cluster, "status")
-    wait_for_hint(cluster, "doctor")
-    assert "rpiomega rebuild" in cluster.rpiomega("apply", timeout=120).stdout
-    started = time.monotonic()
+def test_all_certificates_have_expired(home):
+    _, second, third, worker = home.names
+    for node in home.names:
+        aging.expire_swarm_certificate(home, node)
+        home.on(node, aging.STOP_DOCKER)
+    for node in home.names:
+        home.on(node, "systemctl start docker")
+    home.wait_for_write("notes", worker)
+    home.wait_for_hint()
 
-    output = cluster.must("rebuild", "--yes")
+    home.must("rebuild", "--yes")
 
-    outage = longest_outage(writer, started)
-    print(f"the app was down for {outage:.0f} s")
-    assert outage < cluster.lab.timeout(30)
-    cluster.must("status")
-    assert set(re.findall(r"(?m)^  (\w+) ([\w-]+)", output)) == {(kind, "by-hand") for kind in KINDS}
-    kept = re.search(r"/var/lib/rpiomega/before-rebuild/\w+", output)[0]
-    cluster.on(node, f"test -d {kept}/swarm/raft -a -d {kept}/consul/raft")
-    assert days_left(cluster, node) > 3600
-    assert_has_all_writes(cluster, writer, node)
+    home.wait_for_status()
+    home.assert_has_writes("notes", worker)
+    home.assert_has_writes("diary", second, third)
+    assert home.consul_kv("get mine/key").strip() == "value"
+    assert min(aging.days_left(home, node) for node in home.names) > 3600
 
 
-def test_an_interrupted_rebuild_is_reported_and_repeated_and_a_stack_keeps_its_volume(one_board):
-    cluster = one_board
-    file = cluster.lab.folder / "shop.yaml"
-    file.write_text(STACK.format(node=cluster.master))
-    cluster.must("deploy", str(file), "--kind=stack")
-    cluster.must("exec", "shop", "db", "--", "sh", "-c", "echo kept > /data/note")
+def test_nodes_that_were_left_out_return_from_their_old_cards(home):
+    """The manager among them was the primary, and has missed the failover."""
+    _, second, third, worker = home.names
+    home.wait("a copy", lambda: home.has_copy("diary"))
+    with home.powered_off(third), home.powered_off(worker):
+        home.wait_for_write("diary", second)
+        home.must("rebuild", "--yes", "--without", third, "--without", worker)
+        home.wait_for_write("diary", second)
+        home.consul_kv("put mine/key newer")
 
-    environment = cluster.environment | {"PYTHONUNBUFFERED": "1"}
-    with subprocess.Popen(cluster.command("rebuild", "--yes"), stdout=subprocess.PIPE, env=environment) as run:
-        next(line for line in run.stdout if b"the old state is in" in line)
-        run.send_signal(signal.SIGKILL)
-    reboot(cluster.lab, cluster.master)
-    wait_for_hint(cluster, "status")
+    home.wait_for_write("notes", worker)
+    home.wait_for_hint()
+    assert home.consul_kv("get mine/key").strip() == "newer"
+    home.must("rebuild", "--yes")
 
-    cluster.must("rebuild", "--yes")
-
-    cluster.must("status")
-    assert cluster.must("exec", "shop", "db", "--", "cat", "/data/note").strip() == "kept"
-
-
-def test_three_managers_keep_the_primary_of_a_replicated_app(restore_lab):
-    cluster = Cluster(restore_lab("managers"))
-    _, second, third = cluster.names
-    cluster.edit_site(replication={"size": "1G"})
-    cluster.must("apply")
-    deploy(cluster, "notes", PLAIN, "--node", second)
-    deploy(cluster, "diary", REPLICATED, "--node", second, "--replicate=auto")
-    cluster.must("move", "diary", "--to", third, "--yes")
-    cluster.consul_kv("put mine/key value")
-    plain = ledger.Writer(cluster.lab, cluster.names, PLAIN)
-    replicated = ledger.Writer(cluster.lab, cluster.names, REPLICATED)
-    cluster.wait("writes", lambda: plain.writes and replicated.writes)
-    for node in cluster.names:
-        aging.expire_swarm_certificate(cluster, node)
-        cluster.on(node, aging.STOP_DOCKER)
-    for node in cluster.names:
-        cluster.on(node, "systemctl start docker")
-    cluster.wait("the hint", lambda: "hint: rpiomega rebuild" in cluster.rpiomega("status").stdout)
-
-    cluster.must("rebuild", "--yes")
-
-    cluster.wait_for_status()
-    (row,) = commands.parsed(cluster.rpiomega("ps", "diary", "--json"))
-    assert row["nodes"] == [third]
-    assert_has_all_writes(cluster, plain, second)
-    assert_has_all_writes(cluster, replicated, third)
-    assert cluster.consul_kv("get mine/key").strip() == "value"
-    assert min(days_left(cluster, node) for node in cluster.names) > 3600
+    home.wait_for_status()
+    home.assert_has_writes("notes", worker)
+    home.assert_has_writes("diary", second, third, second)

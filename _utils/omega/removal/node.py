@@ -154,12 +154,13 @@ def revoke(client: Client, name: str, secrets: str = layout.SECRETS) -> dict[str
     return {"server": name in servers.peers(client)}
 
 
-def rotate_secrets(client: Client, rebuild: bool, secrets: str = layout.SECRETS) -> None:
-    """Revoke Consul's gossip key or, with `rebuild`, all secrets that a manager has; see `rpiomega.rotate_consul`."""
+def rotate_secrets(client: Client, rebuild: bool, secrets: str = layout.SECRETS, compromised: bool = True) -> None:
+    """Revoke Consul's gossip key or, with `rebuild`, the secrets that a manager has; see `rpiomega.rotate_consul`."""
     from omega.secrets.store import Store  # needs cryptography, which only the master must have
 
     if rebuild:
         transfer.export_keys(client, os.path.join(secrets, "consul"))
+    if rebuild and compromised:
         Store(secrets).delete_local_ca()
         Store(secrets).revoke_registry_secrets()
     Store(secrets).revoke_consul_secrets(rebuild)

@@ -144,16 +144,16 @@ class Rebuild:
         return [*(f"not recreated, unless by a state of yours: {line}" for line in self._losses), *self._left_out()]
 
     def _left_out(self) -> list[str]:
-        site = self.session.site
         lines = []
         for name in self.without:
-            if name in site.consul_servers or site.nodes[name] in site.managers:
-                cause = f"never start {name} from its old card, whose Consul could overwrite the new one"
-                lines.append(f"{cause}; next: {site.replace_command(name)}")
-            else:
-                hint = f"if it returns: rpiomega rebuild; if it is lost: {site.replace_command(name)}"
-                lines.append(f"{name} is not in the new swarm; {hint}")
+            hint = f"if it returns: rpiomega rebuild; if it is lost: {self.session.site.replace_command(name)}"
+            lines.append(f"{name} is not in the new swarm; {hint}")
         return lines
+
+    @property
+    def _needs_new_secrets(self) -> bool:
+        """A Consul server that returns from its old card could win an election, and overwrite the new state."""
+        return any(name in self.session.site.consul_servers for name in self.without)
 
     def _gather(self, with_clocks: bool = True) -> Survey:
         session = self.session
@@ -195,6 +195,8 @@ class Rebuild:
         for app, node in self.choices.items():
             master.invoke(record_store.save, layout.SECRETS, app, replace(apps[app], node=node).to_text())
         master.invoke(on_node.allow_new_consul, self._plan.replica_records)
+        if self._needs_new_secrets:
+            master.call("rpiomega.rotate_consul", rebuild=True, compromised=False)
 
     def _create_consul(self, row: Row) -> None:
         states.apply_states(self.session.node(row.name, row), [*NETWORK_STATES, "consul"])
@@ -202,7 +204,10 @@ class Rebuild:
     def _create_swarm(self, row: Row) -> None:
         """Without the deployments, which would have to guess the nodes of the apps."""
         deployments = [{"id": DEPLOYMENT_STATE.format(name)} for name in self._survey.deployments]
-        states.apply_states(self.session.node(row.name, row), [*NETWORK_STATES, "swarm"], exclude=deployments)
+        node = self.session.node(row.name, row)
+        states.apply_states(node, [*NETWORK_STATES, "swarm"], exclude=deployments)
+        if self._needs_new_secrets:
+            node.call("saltutil.refresh_pillar")  # the minion's own jobs use the token in its memory
 
     def _set_labels(self) -> None:
         site = self.session.site

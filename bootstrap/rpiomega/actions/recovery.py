@@ -214,6 +214,8 @@ class Recovery:
             if service.running < service.desired:
                 state = f"down ({state}): {service.error or 'no error reported'}"
                 self.down.append(f"service {name}: {state}; next: rpiomega status")
+            elif service.app_services:  # the numbers are those of its supervisor, and the owner may have stopped it
+                state = "deployed"
             table.append((name, ", ".join(sorted(result.hostnames[node] for node in service.nodes)) or "-", state))
         widths = [max(len(line[column]) for line in table) for column in (0, 1)]
         for name, nodes, state in table:

@@ -172,6 +172,8 @@ class Cluster:
             placement.move_label: self._record("label"),
             wait_for_services: SimpleNamespace(services={}),
             "state.apply": self._apply,
+            "rpiomega.rotate_consul": self._record("rotate", True),
+            "saltutil.refresh_pillar": True,
         }
         FakeNode(answers).install(monkeypatch)
         monkeypatch.setattr(reach, "connected", lambda _pool, _site, name, *_: SimpleNamespace(name=name))
@@ -189,8 +191,8 @@ class Cluster:
         self.events.append((node.remote.name, operation, arguments))
         return {"state": {"result": self.highstate or operation != "highstate"}}
 
-    def rebuild(self, **choices):
-        run = rebuild.Rebuild(self.session, choices)
+    def rebuild(self, without=(), **choices):
+        run = rebuild.Rebuild(self.session, choices, without)
         run.check()
         run_phases(self.session, [*run.teardown_phases(), *run.build_phases()])
         return run
@@ -220,6 +222,13 @@ def test_no_consul_is_created_while_a_node_has_the_old_one(cluster):
     with pytest.raises(NodesFailed):
         cluster.rebuild()
     assert not cluster.sent("allow")
+
+
+@pytest.mark.parametrize(("left_out", "expected"), [("b", ["allow", "rotate", "consul"]), ("w", ["allow", "consul"])])
+def test_the_old_card_of_a_server_that_was_left_out_has_no_keys_for_the_new_consul(cluster, left_out, expected):
+    cluster.rebuild(without=[left_out])
+    assert [operation for _, operation, _ in cluster.events if operation in ("allow", "rotate", "consul")] == expected
+    assert not any(arguments["compromised"] for _, arguments in cluster.sent("rotate")), "devices trust the local CA"
 
 
 def test_a_failover_after_the_confirmation_counts(cluster):

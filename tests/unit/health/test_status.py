@@ -343,6 +343,15 @@ def test_a_node_that_the_managers_do_not_list_is_an_error_with_its_cause(site, f
     assert {row["name"]: row["swarm"] for row in render.rows(cluster)}["w"] in ("not in the node list", "pending")
 
 
+def test_a_node_that_a_rebuild_has_left_out_needs_another(site, facts):
+    facts["w"]["consul"]["error"] = "ACL not found"
+    for name in facts:
+        facts[name]["nodes"] = [node for node in facts[name].get("nodes") or [] if node["name"] != "w"]
+        facts[name]["consul"]["published"] = {"m": facts["m"]["consul"]["published"]["m"]}
+    _, findings = evaluate_facts(site, facts)
+    assert {finding.hint for finding in findings.values()} == {"rpiomega rebuild"}
+
+
 def test_entries_without_a_hostname_are_one_finding_whose_command_names_them_all(site, facts):
     for name in ("m", "a", "b"):
         entry = {**facts[name]["nodes"][3], "state": "unknown"}

@@ -60,7 +60,7 @@ def _with_feasible_hint(cluster: ClusterView, finding: Finding) -> Finding:
     """Replace a hint that cannot work while the master or most managers are off, or their state is unusable."""
     if finding.check in NEED_QUORUM and (hint := _switch_on_hint(cluster)):
         return replace(finding, hint=hint)
-    if finding.check in NEED_QUORUM and _needs_rebuild(cluster):
+    if finding.check in NEED_QUORUM and (_needs_rebuild(cluster) or cluster.was_left_out(finding.node)):
         return replace(finding, hint=damage.HINT)
     master = cluster.site.master.name
     if master in cluster.switched_off and finding.node != master and apply_hint() in finding.hint:
@@ -435,6 +435,10 @@ def _swarm_membership(cluster: ClusterView, name: str) -> Iterator[Finding]:
         return
     swarm = cluster.facts[name].swarm
     desired = cluster.site.nodes[name]
+    if cluster.was_left_out(name):
+        message = "is in another swarm, probably because a rebuild has left it out"
+        yield Finding(name, "left-out", "error", message, damage.HINT)
+        return
     if cluster.is_unlisted(name):
         if swarm.manager:  # a manager leaves only with --force, which the owner has to type
             hint = f"on {name}: sudo docker swarm leave --force; then here: {apply_hint(name)}"

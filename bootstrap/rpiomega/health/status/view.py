@@ -180,6 +180,10 @@ class ClusterView:
             node.id == swarm.node_id for node in self.swarm_nodes
         )
 
+    def was_left_out(self, name: str) -> bool:
+        """Return whether a node `is_unlisted`, and Consul has never known it either, as after `rebuild --without`."""
+        return self.is_unlisted(name) and bool(self.published) and name not in self.published
+
 
 def compose(
     site: AnySite,
