@@ -67,8 +67,8 @@ time.service:
       - file: time.servers
   {% endif %}
 
-{#- Docker starts after time-sync.target, which waits for this unit. The unit has no timeout by default, so set 90 s
-    before enabling it: a node must boot even if no time server responds.
+{#- Docker starts after time-sync.target, which waits for this unit. The unit has no timeout by default, so set one
+    before enabling it: without a time server, the apps must still start within a minute of when they would on any Pi.
 
     timesyncd starts before the network, and learns only from systemd-networkd that a link has come up. Otherwise it
     retries a failed request after 32 s, 64 s, and so on (manager_connect in systemd's timesyncd-manager.c), which
@@ -85,7 +85,7 @@ time.wait.timeout:
         [Unit]
         After=network.target
         [Service]
-        TimeoutStartSec=90
+        TimeoutStartSec=45
         {%- if not chrony %}
         ExecStartPre=/bin/sh -c 'until ip -4 route | grep -qv linkdown; do sleep 1; done'
         ExecStartPre=-systemctl try-restart systemd-timesyncd.service

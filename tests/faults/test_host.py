@@ -236,7 +236,7 @@ def test_g08_an_engine_started_with_a_wrong_clock(fault, cluster):
     shown = cluster.run(node, "systemctl show --value --property=After,Wants docker systemd-time-wait-sync").out
     assert shown.count("time-sync.target") >= 2, shown
     timeout = "systemctl show --value --property=TimeoutStartUSec systemd-time-wait-sync"
-    assert cluster.run(node, timeout).out == "1min 30s"
+    assert cluster.run(node, timeout).out == "45s"
     cluster.run(node, f"cp -p {CERTIFICATES}/swarm-node.crt {FOLDER}/kept.crt")
     fault.undo_later("certificate", lambda: cluster.run(node, f"cp -p {FOLDER}/kept.crt {CERTIFICATES}/swarm-node.crt"))
     expire(fault, cluster, node)

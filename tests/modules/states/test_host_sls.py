@@ -198,7 +198,7 @@ def test_the_wait_for_the_clock_restarts_timesyncd_once_the_link_is_up(render, m
     environment = {"PATH": f"{tmp_path}:/usr/bin:/bin"}
     output = subprocess.check_output(["sh", "-c", commands], cwd=tmp_path, env=environment, text=True, timeout=20)
     assert output == "try-restart systemd-timesyncd.service with 10.0.0.0/24\n"
-    assert "TimeoutStartSec=90" in drop_in.splitlines()
+    assert "TimeoutStartSec=45" in drop_in.splitlines()
 
 
 @pytest.mark.parametrize("program", ["chronyd", "ntpd"])
