@@ -182,6 +182,8 @@ def read_swarm_with_new_apps(session: Session) -> SwarmOverview:
     for app, progress in new_apps.items():
         supervisor = Service(running=0, desired=1, stack=app, app_services=progress.services)
         services[app] = ServiceDetails(supervisor, tasks=[], tty=False)
+    if missing := sorted(set(deployments.recorded) - {service.state.stack for service in services.values()}):
+        session.warn(f"warning: the swarm lacks {', '.join(missing)}; next: rpiomega apply")
     return SwarmOverview(
         session.site,
         manager.remote,

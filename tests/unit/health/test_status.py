@@ -347,9 +347,18 @@ def test_a_node_that_a_rebuild_has_left_out_needs_another(site, facts):
     facts["w"]["consul"]["error"] = "ACL not found"
     for name in facts:
         facts[name]["nodes"] = [node for node in facts[name].get("nodes") or [] if node["name"] != "w"]
-        facts[name]["consul"]["published"] = {"m": facts["m"]["consul"]["published"]["m"]}
+        facts[name]["consul"]["published"] = {"m": {"node_id": "id-m", "previous": []}}
     _, findings = evaluate_facts(site, facts)
     assert {finding.hint for finding in findings.values()} == {"rpiomega rebuild"}
+
+
+def test_what_the_master_has_recorded_and_the_swarm_lacks_needs_an_apply(site, facts):
+    facts["m"]["recorded"] = ["notes"]
+    facts["w"]["recorded"] = ["invented"]
+    facts["a"]["apps"] = {"notes": {"services": {"web": {"state": "running"}}}}
+    _, findings = evaluate_facts(site, facts)
+    assert [(finding.severity, finding.hint) for finding in findings.values()] == [("error", "rpiomega apply")]
+    assert "invented" not in findings["m", "not-deployed"].message
 
 
 def test_entries_without_a_hostname_are_one_finding_whose_command_names_them_all(site, facts):

@@ -15,6 +15,7 @@ from omega.apps.naming import APP_LABEL
 from omega.apps.node import crashes, inspection, oom_kills, replicas, runtime
 from omega.apps.node.crashes import Crashes
 from omega.apps.node.oom_kills import OomKill
+from omega.apps.records import record_store
 from omega.apps.state import AppState
 from omega.core import arp, dockerd, events, layout, mounts, remote_placement, service_data
 from omega.core.schema import Keys, Name
@@ -108,6 +109,7 @@ class ClusterStatus:
 
     :param nodes: the swarm's nodes (managers only)
     :param deployed: the swarm's services by name (managers only)
+    :param recorded: the names of the apps and stacks that have a record (the master only)
     :param services: systemd unit -> whether it is active
     :param b2: the version of the b2 command
     :param saved: see `rpiomega.node.saved`
@@ -133,6 +135,7 @@ class ClusterStatus:
     swarm: SwarmStatus = field(default_factory=SwarmStatus)
     nodes: list[SwarmNode] = field(default_factory=list)
     deployed: dict[str, Service] = field(default_factory=dict)
+    recorded: list[Name] = field(default_factory=list)
     consul: ConsulStatus = field(default_factory=ConsulStatus)
     services: dict[str, bool] = field(default_factory=dict)
     b2: str = ""
@@ -181,6 +184,7 @@ def read_cluster_status(board: Board, ingress: str = "") -> ClusterStatus:
         swarm=swarm,
         nodes=[_node(node) for node in nodes or []],
         deployed=deployed or {},
+        recorded=list(record_store.read_all(board.path(layout.SECRETS))),
         consul=consul if swarm.manager else as_seen_by(name, consul),
         services=_salt_units(board),
         b2=_b2(board.path(B2)),

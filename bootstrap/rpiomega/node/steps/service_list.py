@@ -38,10 +38,11 @@ class ServiceDetails:
 
 @dataclass(frozen=True)
 class Deployments:
-    """What only the master knows: the apps that are being deployed, and those that have unattended updates."""
+    """What only the master knows: the apps that are being deployed, those with unattended updates, and all records."""
 
     in_progress: dict[Name, DeploymentProgress] = field(default_factory=dict)
     auto_updated: list[Name] = field(default_factory=list)
+    recorded: list[Name] = field(default_factory=list)
 
 
 @dataclass(frozen=True)
@@ -88,7 +89,8 @@ def _get(board: Board, path: str) -> list[dict[str, Any]]:
 
 
 def _deployments() -> Deployments:
-    return Deployments(in_progress.read(), record_store.auto_updated(layout.SECRETS))
+    recorded = list(record_store.read_all(layout.SECRETS))
+    return Deployments(in_progress.read(), record_store.auto_updated(layout.SECRETS), recorded)
 
 
 def _service(entry: dict[str, Any], tasks: list[dict[str, Any]], nodes: list[dict[str, Any]]) -> ServiceDetails:
