@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 
 import click
 
-from rpiomega.actions import services
+from rpiomega.actions import overview, services
 from rpiomega.actions.deploy import lifecycle
 from rpiomega.commands import options
 from rpiomega.errors import BadInput
@@ -33,7 +33,7 @@ def ps(session: Session, name: str | None, with_system: bool) -> None:
 
     Exits with 0 even if a service is down; `rpiomega status` checks the cluster.
     """
-    rows = services.rows(session, services.read_swarm_or_nodes(session, name), name, with_system)
+    rows = services.rows(session, overview.read_swarm_or_nodes(session, name), name, with_system)
     if session.as_json:
         options.print_json(rows)
         return

@@ -17,7 +17,7 @@ from omega.plans.transport import SaltCall, Transport, User
 from rpiomega.actions.deploy import lock, records
 from rpiomega.actions.deploy.lock import DeploymentLock
 from rpiomega.actions.managers import connect, connect_master
-from rpiomega.actions.services import SwarmOverview, read_swarm
+from rpiomega.actions.overview import SwarmOverview, read_swarm
 from rpiomega.errors import about_node, on_interrupt
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.node import Event, Node

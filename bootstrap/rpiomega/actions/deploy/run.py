@@ -26,7 +26,7 @@ from rpiomega.actions.deploy import app, lock, pins, records
 from rpiomega.actions.deploy.app import DeployRequest
 from rpiomega.actions.deploy.cluster import SshCluster
 from rpiomega.actions.deploy.consent import PermissionRequest
-from rpiomega.actions.services import SwarmOverview
+from rpiomega.actions.overview import SwarmOverview
 from rpiomega.apps import address, compose, ingress, names, permissions, stack
 from rpiomega.apps.app import Conversion
 from rpiomega.apps.app import convert as convert_app
