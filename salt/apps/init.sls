@@ -138,14 +138,14 @@ apps.data:
     - args: {{ (apps.data ~ ' ' ~ node.app_data | quote) | json }}
 {% endif %}
 
-{#- The apps of a new card. Afterwards `rpiomega deploy` writes these files, and an older pillar must not revert them. #}
+{#- For a new card, or a damaged file. An older pillar must not revert what `rpiomega deploy` has written. #}
 {% for name in pillar.get('rpiomega_secrets', {}).get('apps', {}) %}
 apps.version.{{ name }}:
   file.managed:
     - name: {{ apps.versions }}/{{ name }}/compose.json
     - contents_pillar: rpiomega_secrets:apps:{{ name }}
-    - replace: False
     - show_changes: False
     - mode: '0600'
     - makedirs: True
+    - unless: python3 -IS -m json.tool {{ apps.versions }}/{{ name }}/compose.json /dev/null
 {% endfor %}

@@ -70,10 +70,10 @@ replication.version.{{ name }}:
   file.managed:
     - name: {{ omega.apps.versions }}/{{ name }}/compose.json
     - contents_pillar: rpiomega_secrets:replicated_apps:{{ name }}
-    - replace: False
     - show_changes: False
     - mode: '0600'
     - makedirs: True
+    - unless: python3 -IS -m json.tool {{ omega.apps.versions }}/{{ name }}/compose.json /dev/null
     - watch_in:
       - systemd_unit: replication.daemon
 {% endfor %}

@@ -19,7 +19,7 @@ NOBODY = 254  # in the new subnet
 INTERNET_URLS = f"/etc/apt/sources.list.d/* {layout.SECRETS}/backup/bucket.json"
 
 
-def swap_router(lab):
+def swap_router(lab, has_internet=True):
     """Give the lab's network a new router with another subnet, and return the changed lab."""
     client = engine.connect()
     new = dataclasses.replace(lab, subnet=f"10.214.{lab.subnet.split('.')[2]}.0/24")
@@ -33,7 +33,8 @@ def swap_router(lab):
             _renumber(["nsenter", "--net", f"--target={container.attrs['State']['Pid']}"], lab, new)
     for board in boards:
         edit = f"sed -i 's/{_prefix(lab)}/{_prefix(new)}/g' $file"
-        engine.run(board, f"for file in {INTERNET_URLS}; do [ ! -f $file ] || {edit}; done")
+        if has_internet:
+            engine.run(board, f"for file in {INTERNET_URLS}; do [ ! -f $file ] || {edit}; done")
         # As when the Wi-Fi returns: this interface gets a lease from the new router.
         engine.run(board, "[ ! -e /sys/class/net/wlan0 ] || nmcli device connect wlan0")
 
@@ -42,10 +43,11 @@ def swap_router(lab):
     return new
 
 
-def edit_site(lab, former):
+def edit_site(lab, former, has_internet=True):
     """Write the subnet of `lab` into its site file in place of that of `former`. Each node's `host` is left stale."""
+    stale = r"\shost:" if has_internet else r"\shost:|http://|:80$"  # the stand-ins stay where nothing leads
     lines = lab.site_file.read_text().splitlines(keepends=True)
-    edited = [line if re.match(r"\s*host:", line) else _renumbered(line, former, lab) for line in lines]
+    edited = [line if re.search(stale, line) else _renumbered(line, former, lab) for line in lines]
     lab.site_file.write_text("".join(edited))
 
 

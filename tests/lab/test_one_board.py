@@ -201,6 +201,23 @@ def test_a_power_cut_interrupts_a_rebuild_and_a_stack_keeps_its_volume(board):
     board.must("rm", "shop", "--volumes", "--yes")
 
 
+@pytest.mark.parametrize(
+    ("damage", "check"),
+    [
+        (f"docker service rm {APP}_supervisor", "not-deployed"),
+        (f"truncate --size=100 /var/lib/rpiomega/apps/{APP}/compose.json", "service"),
+    ],
+    ids=["supervisor", "version"],
+)
+def test_the_hint_restores_what_plain_compose_does_not_have(board, damage, check):
+    board.on(board.master, damage)
+    reboot(board.lab, board.master)
+    board.wait("the hint", lambda: any(error["hint"].startswith("rpiomega apply") for error in board.errors()))
+    (error,) = board.errors()
+    assert error["check"] == check
+    board.must(*error["hint"].split()[1:])
+
+
 def test_y4_a_power_cut_empties_a_layer_that_was_just_pulled(board):
     board.releases.publish()
     emptied = shortages.cut_power_after_pull(board, board.master, board.command("update", APP))
@@ -249,7 +266,7 @@ def test_a_boot_without_a_network(board):
         board.assert_keeps_up()
 
 
-def test_y3_a_new_router(board):
+def test_y3_a_new_router_that_has_no_internet_yet(board):
     former = board.lab
     board.hosts[OURS] = former.address(APP_HOST)
     board.must("deploy", str(former.folder / f"{APP}.yaml"), "--address", board.hosts[OURS])
@@ -258,10 +275,10 @@ def test_y3_a_new_router(board):
     board.assert_keeps_up()
     assert household.request("GET", f"http://{board.hosts[OURS]}:{OURS}/")
 
-    board.lab = new_router.swap_router(former)
+    board.lab = new_router.swap_router(former, has_internet=False)
     board.assert_keeps_up()
     assert "new-router" in board.errors()[0]["hint"]
-    new_router.edit_site(board.lab, former)
+    new_router.edit_site(board.lab, former, has_internet=False)
     board.must("up", "--yes")
     board.hosts[OURS] = board.lab.address(APP_HOST)
     assert household.request("GET", f"http://{board.hosts[OURS]}:{OURS}/")

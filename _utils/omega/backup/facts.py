@@ -166,8 +166,7 @@ def gather(
 
 def installed_versions() -> list[AppVersion]:
     """Return the versions of this node's apps."""
-    names = [name for name in runtime.installed_mounts() if not naming.is_sealed(name)]
-    return [version for name in names if (version := runtime.App(name).installed())]
+    return [version for version in runtime.versions() if not naming.is_sealed(version.name)]
 
 
 def real_claims(versions: Iterable[AppVersion]) -> list[Claim]:

@@ -238,3 +238,8 @@ def test_a_label_moves_despite_a_conflict_and_is_never_on_two_nodes(monkeypatch)
     monkeypatch.setattr("time.sleep", lambda seconds: None)
     placement.move_label(LABEL, "a")
     assert labels == {"a": {LABEL: HERE}, "b": {"room": "attic"}}
+
+
+def test_no_command_is_sent_to_a_node_whose_address_the_site_file_has_changed():
+    with pytest.raises(Refused):
+        swarm(a={"address": "198.51.100.1", "data": {naming.label_of("blog"): HERE}}).app_node("blog")

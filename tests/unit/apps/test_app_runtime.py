@@ -10,7 +10,7 @@ from omega.apps.node.images import registry, tag_history, tags, update_check
 from omega.apps.node.images.registry_errors import UNREACHABLE, RegistryProblem
 from omega.apps.state import RESTARTING, STOPPED
 from omega.apps.version import AppVersion
-from omega.core import layout, mounts
+from omega.core import files, layout, mounts
 from omega.core.errors import Failure
 
 ENDED = 1767225600  # 2026-01-01T00:00:00Z
@@ -183,3 +183,13 @@ def test_the_listening_ports_count_only_on_the_host_network(app, monkeypatch, ne
     monkeypatch.setattr(app, "containers", lambda: [container])
     monkeypatch.setattr(inspection.sockets, "listening_ports", {"1": [8123]}.get)
     assert inspection.state(app, version(network_mode=network)).services["a"].ports == ports
+
+
+@pytest.mark.parametrize("text", ["", "\0\0\0", '{"name": "shop"}'])
+def test_a_damaged_version_is_not_taken_for_a_first_deployment_and_stops_no_other_app(app, text):
+    other = runtime.App("blog")
+    files.write(other.version_file, AppVersion({"name": "blog", "services": {}}).to_text())
+    files.write(app.version_file, text)
+    with pytest.raises(Failure):
+        app.installed()
+    assert [version.name for version in runtime.versions()] == ["blog"]

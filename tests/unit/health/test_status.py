@@ -864,12 +864,13 @@ RESTARTING = {"shop_db": {"services": {"web": {"state": "restarting"}}}}
         ({"lacks_supervisor_image": True}, "image", "rpiomega apply w"),
         ({"apps": {"shop_db": {"problem": "cannot pull", "hint": "check DNS"}}}, "cannot pull", "check DNS"),
         ({"apps": {"shop_db": {"is_busy": True}}}, "starting", "rpiomega ps"),
+        ({"apps": {}}, "missing or damaged", "rpiomega apply w"),
         ({}, "exit (1)", "rpiomega doctor w"),
     ],
 )
 def test_an_app_that_has_not_started_shows_the_error_of_its_supervisor(site, facts, pins, on_node, cause, hint):
     with_database(facts, app_services=["web"], pins=pins, **CRASHED)
-    facts["w"].update(on_node)
+    facts["w"].update({"apps": {"shop_db": {}}} | on_node)
     finding = evaluate_facts(site, facts)[1]["w", "service"]
     assert cause in finding.message
     assert hint in finding.hint

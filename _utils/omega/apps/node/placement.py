@@ -127,6 +127,9 @@ class Placement:
         if not self.node_id(node):
             cause = f"{app} is on {node or 'no node'}, which is down or in maintenance"
             raise Refused("no_node", cause, "rpiomega status")
+        if node not in self.addresses:
+            cause = f"{app} is on the node at {self.swarm.nodes[node].address}, an address that the site file lacks"
+            raise Refused("no_node", cause, "after a change of addresses: rpiomega up")
         return node
 
     def _labelled(self, app: str) -> str:

@@ -125,8 +125,13 @@ def app_names() -> list[str]:
 
 
 def versions() -> list[AppVersion]:
-    """Return the installed version of each app on this node."""
-    return [version for name in app_names() if (version := App(name).installed())]
+    """Return the installed version of each app on this node. A damaged one must not stop the other apps."""
+    found = []
+    for name in app_names():
+        with contextlib.suppress(Failure):
+            if version := App(name).installed():
+                found.append(version)
+    return found
 
 
 def absent_disk(path: str, recorded: str = "") -> str:
@@ -164,9 +169,14 @@ class App:
         self.sleep = sleep
 
     def installed(self) -> AppVersion | None:
-        """Return the version that the supervisor starts."""
+        """Return the version that the supervisor starts. Raise Failure if its file is damaged."""
         text = files.read(self.version_file)
-        return AppVersion.from_text(text) if text else None
+        if text is None:
+            return None
+        try:
+            return AppVersion.from_text(text)
+        except (ValueError, KeyError):  # not None, with which a deployment would not save the data first
+            raise Failure(f"{self.version_file} is damaged", "rpiomega apply") from None
 
     def containers(self) -> list[dict[str, Any]]:
         """Return the containers of the app's services."""
@@ -554,12 +564,7 @@ class App:
 
 def installed_mounts() -> dict[str, list[app_mounts.Mount]]:
     """Return the mounts of each app on this node."""
-    found = {}
-    for folder in glob.glob(f"{layout.APP_VERSIONS}/*/"):
-        with contextlib.suppress(ValueError, KeyError):  # a damaged version must not stop the other apps
-            if version := App(os.path.basename(folder.rstrip("/"))).installed():
-                found[version.name] = app_mounts.of_compose(version.compose)
-    return found
+    return {version.name: app_mounts.of_compose(version.compose) for version in versions()}
 
 
 def _compose_file(version: AppVersion) -> str:

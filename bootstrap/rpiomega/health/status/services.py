@@ -246,6 +246,8 @@ def _diagnose_app(cluster: ClusterView, node: str, name: str, supervisor: Servic
     app = cluster.app_on(node, name)
     if facts.lacks_supervisor_image:
         return NO_SUPERVISOR_IMAGE, _supervisor_image_hint(node)
+    if facts.swarm.state == "active" and name not in facts.apps:
+        return f"its version on {node} is missing or damaged", apply_hint(node)
     if app.problem and app.hint:
         return app.problem, app.hint
     if app.problem:  # an error of Compose

@@ -24,6 +24,7 @@ DAEMON_LOCK = f"{layout.APP_ADDRESSES}.lock"
 SETTINGS = "/etc/rpiomega/addresses.json"  # written by salt/apps/addresses.sls
 TIMEOUT = 45.0  # seconds: enough for the address to expire on a former node whose daemon hangs
 HINT = "see `rpiomega help address troubleshooting`"
+NO_DAEMON = "rpiomega-addresses.service is not running"
 NO_LINK = "the node's network is down"
 
 
@@ -113,7 +114,8 @@ def problem(app: str) -> Failure | None:
     """Return why an app lacks the address that it has claimed."""
     claim = read(app)
     if claim and (cause := _cause(app)):
-        return Failure(f"waits for its address {claim.address}: {cause}", HINT)
+        hint = "rpiomega apply" if cause == NO_DAEMON else HINT
+        return Failure(f"waits for its address {claim.address}: {cause}", hint)
     return None
 
 
@@ -139,7 +141,7 @@ def _cause(app: str) -> str:
     if not claim:  # the fence has withdrawn it, and lets no container start
         return ""
     if not files.locked(DAEMON_LOCK):
-        return "rpiomega-addresses.service is not running"
+        return NO_DAEMON
     answered, _, cause = (files.read(_answer_file(app)) or "").partition("\n")
     return cause if answered == claim.id else "it is being probed"
 
