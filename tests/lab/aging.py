@@ -53,6 +53,11 @@ def damage_consul_log(cluster, node):
     _overwrite(cluster, node, f"$(find {CONSUL}/raft -name raft.db -o -name wal-meta.db)", first=0, blocks=2)
 
 
+def erase_logs(cluster, node):
+    """Delete the Raft logs of the swarm and of Consul, as a file system check may."""
+    cluster.on(node, f"{STOP_DOCKER}; rm -r {SWARM}/raft {CONSUL}/raft")
+
+
 def _overwrite(cluster, node, file, first, blocks):
     cluster.on(node, f"dd if=/dev/urandom of={file} bs=4096 seek={first} count={blocks} conv=notrunc,nocreat,fsync")
 

@@ -183,6 +183,13 @@ def test_y2_a_raft_log_is_damaged(board, damage):
     board.follow_hints("damaged")
 
 
+def test_both_raft_logs_are_gone(board):
+    aging.erase_logs(board, board.master)
+    reboot(board.lab, board.master)
+    board.assert_keeps_up()
+    board.follow_hints("damaged")
+
+
 def test_a_power_cut_interrupts_a_rebuild_and_a_stack_keeps_its_volume(board):
     file = board.lab.folder / "shop.yaml"
     file.write_text(STACK.format(node=board.master))

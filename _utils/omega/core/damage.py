@@ -26,6 +26,11 @@ def of_swarm(text: str) -> str:
     return _last_match(_SWARM, text)
 
 
+def lacks_raft_log(error: str) -> bool:
+    """Return whether a manager's error says that it cannot join Raft. That is no damage while another has a log."""
+    return "can't initialize raft node" in error
+
+
 def of_consul(log: str) -> str:
     """Return the last line of an agent's log that reports unusable Raft data, or ""."""
     return _last_match(_CONSUL, log)

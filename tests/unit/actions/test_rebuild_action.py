@@ -15,7 +15,7 @@ from omega.apps.node.placement import NodeDetails, SwarmListing
 from omega.apps.records import record_store
 from omega.apps.records.record_store import AppRecord, StackRecord
 from omega.apps.version import AppVersion
-from omega.core import damage, layout, swarm_objects
+from omega.core import damage, layout, local_api, swarm_objects
 from omega.core.swarm_objects import SwarmObject
 from omega.replication import memory
 from omega.replication.protocol import Record
@@ -23,6 +23,7 @@ from rpiomega.actions import rebuild, rebuild_plan
 from rpiomega.actions.rebuild_plan import Survey
 from rpiomega.errors import BadInput, NodeError, NodesFailed, Refused
 from rpiomega.node.board import Board
+from rpiomega.node.doctor import damage as node_damage
 from rpiomega.node.steps import rebuild as on_node
 from rpiomega.node.steps.rebuild import RebuildFacts
 from rpiomega.node.steps.services import wait_for_services
@@ -316,3 +317,15 @@ def test_neither_a_slow_clock_nor_an_absent_manager_is_damage(error, is_damage):
 )
 def test_a_missing_address_is_no_damage_of_consul(log, is_damage):
     assert bool(damage.of_consul(log)) is is_damage
+
+
+@pytest.mark.parametrize(
+    ("has_marker", "peers", "is_damage"), [(True, None, True), (True, ["10.0.0.1:8300"], False), (False, None, False)]
+)
+def test_a_consul_without_peers_is_damaged_only_once_it_has_had_a_cluster(
+    tmp_path, monkeypatch, has_marker, peers, is_damage
+):
+    if has_marker:
+        write(tmp_path, layout.CONSUL_MARKER, "")
+    monkeypatch.setattr(local_api, "request", lambda *_: SimpleNamespace(status=200, data=peers))
+    assert bool(node_damage.find(Board(str(tmp_path)), {"Swarm": {}}, "")) is is_damage

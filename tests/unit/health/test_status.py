@@ -970,9 +970,12 @@ def test_all_errors_of_managers_with_damaged_state_lead_to_a_rebuild(site, facts
     assert {finding.hint for finding in findings.values() if finding.severity == "error"} == {"rpiomega rebuild"}
 
 
-def test_managers_that_have_all_left_the_swarm_need_a_rebuild(site, facts):
+@pytest.mark.parametrize(
+    "swarm", [{"state": "inactive"}, {"state": "error", "error": "manager stopped: can't initialize raft node: ..."}]
+)
+def test_managers_that_have_all_lost_the_swarm_need_a_rebuild(site, facts, swarm):
     for name in "mab":
-        facts[name] |= {"swarm": {"state": "inactive"}, "nodes": []}
+        facts[name] |= {"swarm": swarm, "nodes": []}
     _, findings = evaluate_facts(site, facts)
     assert findings["m", "swarm"].hint == "rpiomega rebuild"
 

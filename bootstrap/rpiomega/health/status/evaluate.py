@@ -74,7 +74,7 @@ def _needs_rebuild(cluster: ClusterView) -> bool:
     master = cluster.facts.get(cluster.site.master.name, ClusterStatus())
     if any(facts.damage for facts in [master, *managers]):
         return True
-    have_left = all(facts.swarm.state == "inactive" for facts in managers)
+    have_left = all(facts.swarm.state == "inactive" or damage.lacks_raft_log(facts.swarm.error) for facts in managers)
     return have_left and cluster.record.get("state") == "ready" and not cluster.swarm_leader
 
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from omega.core import consul_agent, damage, layout
+from omega.core import consul_agent, damage, layout, local_api
+from rpiomega.node import api
 from rpiomega.node.board import Board
 
 LOG_LINES = "400"  # a panic is followed by the stacks of all goroutines
@@ -23,9 +24,22 @@ def find(board: Board, info: dict[str, Any] | None, consul_error: str) -> dict[s
         command = ["journalctl", "--boot", "--unit=docker.service", "--output=cat", "--lines", LOG_LINES]
         last_start = board.shell.run(command).output.rpartition('msg="Starting up"')[2]
         found["Swarm"] = damage.of_swarm(last_start)
-    if info and consul_error:
+    if _has_lost_consul_data(board):
+        found["Consul"] = "its Raft log is gone"
+    elif info and consul_error:
         found["Consul"] = _of_consul(board, info.get("DockerRootDir", ""))
     return {component: message for component, message in found.items() if message}
+
+
+def _has_lost_consul_data(board: Board) -> bool:
+    """Return whether this master has created a cluster, and its server knows of none. It never creates a second one."""
+    if not board.exists(layout.CONSUL_MARKER):
+        return False
+    try:
+        response = local_api.request(board.path(consul_agent.SOCKET), "GET", "/v1/status/peers?stale", api.TIMEOUT)
+    except ConnectionError:
+        return False
+    return response.status == 200 and not response.data
 
 
 def _of_consul(board: Board, data_root: str) -> str:
