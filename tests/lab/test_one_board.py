@@ -183,11 +183,14 @@ def test_y2_a_raft_log_is_damaged(board, damage):
     board.follow_hints("damaged")
 
 
-def test_both_raft_logs_are_gone(board):
+def test_both_raft_logs_are_gone_and_an_apply_waits_for_consul(board):
     aging.erase_logs(board, board.master)
     reboot(board.lab, board.master)
     board.assert_keeps_up()
-    board.follow_hints("damaged")
+    with subprocess.Popen(board.command("apply")) as apply:
+        board.wait("the apply", lambda: board.salt(board.master, "saltutil.is_running", "state.*"))
+        board.follow_hints("damaged")
+    assert apply.returncode == 1
 
 
 def test_a_power_cut_interrupts_a_rebuild_and_a_stack_keeps_its_volume(board):

@@ -10,12 +10,14 @@ from __future__ import annotations
 import time
 from collections.abc import Collection, Mapping
 from dataclasses import replace
+from typing import Annotated, Any
 
 from omega.apps import naming
 from omega.apps.node import placement
 from omega.apps.node.placement import Placement
 from omega.apps.records import record_store
 from omega.core import layout, quorum
+from omega.core.schema import Keys
 from omega.swarm.clock import TOLERANCE
 from rpiomega.actions import rebuild_plan, states
 from rpiomega.actions.apply import Apply
@@ -27,6 +29,7 @@ from rpiomega.errors import BadInput, NodeError
 from rpiomega.node.steps import rebuild as on_node
 from rpiomega.node.steps.call import Call
 from rpiomega.node.steps.rebuild import RebuildFacts
+from rpiomega.remote.boundary import decode
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.phases import AnyPhase, NodePhase, Phase, run_phases
 from rpiomega.remote.session import Session
@@ -36,6 +39,7 @@ from rpiomega.site import Site
 # They admit the nodes at the addresses of the site file.
 NETWORK_STATES = ["docker", "firewall", "wireguard"]
 DEPLOYMENT_STATE = "swarm.stack.{}"  # the ID in salt/swarm/init.sls
+SaltJob = Annotated[dict[str, Any], Keys({"jid": str})]
 
 
 def rebuild(session: Session, choices: Mapping[str, str], without: Collection[str]) -> Rebuild | None:
@@ -51,7 +55,7 @@ def rebuild(session: Session, choices: Mapping[str, str], without: Collection[st
         Phase("Find the apps' data", run.check, read_only=True),
         check_site,
         send,
-        NodePhase("Check that the nodes reach the Salt master", run.names, run.check_salt),
+        run.salt_phase(),
         *run.teardown_phases(),
         *run.build_phases(),
     ]
@@ -105,9 +109,9 @@ class Rebuild:
         for line in [*rebuild_plan.empty_volumes(self._survey), *self._left_out()]:
             self.session.warn(f"warning: {line}")
 
-    def check_salt(self, row: Row) -> None:
-        """Raise NodeError unless a node's `salt-call` reaches the master, as `build_phases` require."""
-        self.session.node(row.name, row).call("test.ping", read_only=True)
+    def salt_phase(self) -> NodePhase:
+        """Return the phase that fails unless each node can run the states of `build_phases`."""
+        return NodePhase("Reach the Salt master, and end any running apply", self.names, self._end_state_runs)
 
     def teardown_phases(self, start_apps: bool = True) -> list[AnyPhase]:
         """Return the phases that end the old swarm and Consul; the first only reads Consul. They need only SSH.
@@ -172,6 +176,14 @@ class Rebuild:
 
         session.run(self.names, read, quiet=True).check()
         return Survey(session.site, records.read(session), facts)
+
+    def _end_state_runs(self, row: Row) -> None:
+        """An apply waits a quarter of an hour for the old Consul, and the rebuild's states would queue behind it."""
+        node = self.session.node(row.name, row)
+        running = node.call("saltutil.is_running", fun="state.*", read_only=True)
+        for job in decode(list[SaltJob], running, "saltutil.is_running"):
+            node.call("saltutil.term_job", jid=job["jid"])
+            row.notes.append("a running apply was ended")
 
     def _export_keys(self, row: Row) -> None:
         if not self.session.node(row.name, row).invoke(on_node.export_consul_keys):

@@ -136,7 +136,7 @@ class Renumbering:
             Phase("Give the apps their new addresses", self._renumber_apps),
             apply.bootstrap_phase(session, names, reboot=reboot),
             apply.accept_phase(session, names),
-            NodePhase("Check that the nodes reach the Salt master", names, rebuild.check_salt),
+            rebuild.salt_phase(),
             *teardown,
             *rebuild.build_phases(),
             Phase("Record that the change is complete", self._finish),

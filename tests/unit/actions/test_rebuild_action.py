@@ -157,6 +157,7 @@ class Cluster:
     def __init__(self, monkeypatch, session):
         self.session = session
         self.facts = {"a": HAS_FOLDER}
+        self.jobs = {}
         self.events = []
         self.on_set_aside = lambda name: None
         self.highstate = True
@@ -175,6 +176,8 @@ class Cluster:
             "state.apply": self._apply,
             "rpiomega.rotate_consul": self._record("rotate", True),
             "saltutil.refresh_pillar": True,
+            "saltutil.is_running": lambda node, _: self.jobs.get(node.remote.name, []),
+            "saltutil.term_job": self._record("end"),
         }
         FakeNode(answers).install(monkeypatch)
         monkeypatch.setattr(reach, "connected", lambda _pool, _site, name, *_: SimpleNamespace(name=name))
@@ -195,7 +198,7 @@ class Cluster:
     def rebuild(self, without=(), **choices):
         run = rebuild.Rebuild(self.session, choices, without)
         run.check()
-        run_phases(self.session, [*run.teardown_phases(), *run.build_phases()])
+        run_phases(self.session, [run.salt_phase(), *run.teardown_phases(), *run.build_phases()])
         return run
 
     def sent(self, operation):
@@ -230,6 +233,12 @@ def test_the_old_card_of_a_server_that_was_left_out_has_no_keys_for_the_new_cons
     cluster.rebuild(without=[left_out])
     assert [operation for _, operation, _ in cluster.events if operation in ("allow", "rotate", "consul")] == expected
     assert not any(arguments["compromised"] for _, arguments in cluster.sent("rotate")), "devices trust the local CA"
+
+
+def test_an_apply_that_waits_for_the_old_consul_is_ended_first(cluster):
+    cluster.jobs["b"] = [{"fun": "state.apply", "jid": "20270104133824316915", "pid": 7}]
+    cluster.rebuild()
+    assert cluster.events[0] == ("b", "end", {"jid": "20270104133824316915"})
 
 
 def test_a_failover_after_the_confirmation_counts(cluster):

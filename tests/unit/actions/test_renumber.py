@@ -75,7 +75,7 @@ class Home:
         rebuild = SimpleNamespace(
             check=lambda with_clocks: None,
             teardown_phases=lambda start_apps: [self._phase("export"), self._phase("teardown")],
-            check_salt=lambda row: None,
+            salt_phase=lambda: Phase("", lambda: None),
             build_phases=lambda: [self._phase("build")],
         )
         monkeypatch.setattr(renumber, "Rebuild", lambda *_: rebuild)
