@@ -8,7 +8,7 @@ repeats an interrupted one from the start.
 from __future__ import annotations
 
 import time
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 from typing import Annotated, Any
 
@@ -38,7 +38,6 @@ from rpiomega.site import Site
 
 # They admit the nodes at the addresses of the site file.
 NETWORK_STATES = ["docker", "firewall", "wireguard"]
-DEPLOYMENT_STATE = "swarm.stack.{}"  # the ID in salt/swarm/init.sls
 SaltJob = Annotated[dict[str, Any], Keys({"jid": str})]
 
 
@@ -152,7 +151,13 @@ class Rebuild:
         for name in self.without:
             hint = f"if it returns: rpiomega rebuild; if it is lost: {self.session.site.replace_command(name)}"
             lines.append(f"{name} is not in the new swarm; {hint}")
+        if self._postponed:
+            lines.append(f"not deployed until then: {', '.join(self._postponed)}")
         return lines
+
+    @property
+    def _postponed(self) -> list[str]:
+        return rebuild_plan.postponed(self._survey, self._plan, self.without)
 
     @property
     def _needs_new_secrets(self) -> bool:
@@ -215,9 +220,8 @@ class Rebuild:
 
     def _create_swarm(self, row: Row) -> None:
         """Without the deployments, which would have to guess the nodes of the apps."""
-        deployments = [{"id": DEPLOYMENT_STATE.format(name)} for name in self._survey.deployments]
         node = self.session.node(row.name, row)
-        states.apply_states(node, [*NETWORK_STATES, "swarm"], exclude=deployments)
+        states.apply_states(node, [*NETWORK_STATES, "swarm"], exclude=_states_of(self._survey.deployments))
         if self._needs_new_secrets:
             node.call("saltutil.refresh_pillar")  # the minion's own jobs use the token in its memory
 
@@ -235,7 +239,7 @@ class Rebuild:
 
     def _apply(self) -> None:
         """A failure is only reported. Its cure is `rpiomega apply`: another rebuild would undo the owner's repair."""
-        self.results = states.apply_highstate(self.session, self.names)
+        self.results = states.apply_highstate(self.session, self.names, exclude=_states_of(self._postponed))
         for run in self.results.values():
             self._recovery.record_unbuilt(run)
 
@@ -245,6 +249,11 @@ class Rebuild:
 
     def _manager(self) -> str:
         return next(iter(self._survey.managers))
+
+
+def _states_of(deployments: Iterable[str]) -> list[dict[str, str]]:
+    """Return the `exclude` of `state.apply` for these apps and stacks."""
+    return [{"id": f"swarm.stack.{name}"} for name in deployments]  # salt/swarm/init.sls
 
 
 def require_majority(site: Site, without: Collection[str]) -> None:

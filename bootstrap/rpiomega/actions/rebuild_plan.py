@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field, replace
+from typing import Any
 
 from omega.apps import naming
 from omega.apps.node.placement import Placement, SwarmListing
@@ -156,11 +157,26 @@ def empty_volumes(survey: Survey) -> Iterator[str]:
             continue
         volumes = record.compose.get("volumes") or {}
         for name, service in record.services.items():
-            placement = (service.get("deploy") or {}).get("placement") or {}
-            spec = {"TaskTemplate": {"Placement": {"Constraints": placement.get("constraints") or []}}}
-            hostnames = constraints.values(spec, "node.hostname", "==")
             keys = [mount["source"] for mount in service.get("volumes") or [] if mount.get("source") in volumes]
             names = [(volumes[key] or {}).get("name") or f"{stack}_{key}" for key in keys]
-            for node in hostnames & survey.facts.keys():
+            for node in _named_nodes(service) & survey.facts.keys():
                 for volume in sorted(set(names) - set(survey.facts[node].volumes)):
                     yield f"volume {volume} is not on {node}, so {stack}_{name} will start with an empty one"
+
+
+def postponed(survey: Survey, rebuild: RebuildPlan, without: Collection[str]) -> list[str]:
+    """Return the apps and stacks whose deployment would only wait for one of the nodes that are left out."""
+    # A replicated app needs its supervisor to fail over.
+    names = {app for app, node in rebuild.nodes.items() if node in without and not rebuild.is_replicated(app)}
+    for name, record in survey.deployments.items():
+        if isinstance(record, StackRecord):
+            nodes = {node for service in record.services.values() for node in _named_nodes(service)}
+            if nodes.intersection(without):
+                names.add(name)
+    return sorted(names)
+
+
+def _named_nodes(service: Mapping[str, Any]) -> set[str]:
+    placement = (service.get("deploy") or {}).get("placement") or {}
+    spec = {"TaskTemplate": {"Placement": {"Constraints": placement.get("constraints") or []}}}
+    return constraints.values(spec, "node.hostname", "==")

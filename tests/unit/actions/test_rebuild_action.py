@@ -235,6 +235,13 @@ def test_the_old_card_of_a_server_that_was_left_out_has_no_keys_for_the_new_cons
     assert not any(arguments["compromised"] for _, arguments in cluster.sent("rotate")), "devices trust the local CA"
 
 
+@pytest.mark.parametrize(("facts", "excluded"), [(BLANK, [{"id": "swarm.stack.wiki"}]), (remembers(BEFORE), [])])
+def test_only_a_replicated_app_is_deployed_without_its_node(cluster, facts, excluded):
+    cluster.facts = {"m": facts}
+    cluster.rebuild(without=["a"])
+    assert [arguments["exclude"] for _, arguments in cluster.sent("highstate")] == [excluded] * 3
+
+
 def test_an_apply_that_waits_for_the_old_consul_is_ended_first(cluster):
     cluster.jobs["b"] = [{"fun": "state.apply", "jid": "20270104133824316915", "pid": 7}]
     cluster.rebuild()

@@ -60,7 +60,7 @@ def _with_feasible_hint(cluster: ClusterView, finding: Finding) -> Finding:
     """Replace a hint that cannot work while the master or most managers are off, or their state is unusable."""
     if finding.check in NEED_QUORUM and (hint := _switch_on_hint(cluster)):
         return replace(finding, hint=hint)
-    if finding.check in NEED_QUORUM and (_needs_rebuild(cluster) or cluster.was_left_out(finding.node)):
+    if finding.check in (*NEED_QUORUM, "not-deployed") and _needs_rebuild(cluster):
         return replace(finding, hint=damage.HINT)
     master = cluster.site.master.name
     if master in cluster.switched_off and finding.node != master and apply_hint() in finding.hint:
@@ -69,7 +69,9 @@ def _with_feasible_hint(cluster: ClusterView, finding: Finding) -> Finding:
 
 
 def _needs_rebuild(cluster: ClusterView) -> bool:
-    """Return whether a manager or the master cannot use its state, or all managers have lost the recorded swarm."""
+    """Return whether a node was left out, a manager's or the master's state is unusable, or the swarm is gone."""
+    if any(map(cluster.was_left_out, cluster.facts)):
+        return True
     managers = [cluster.facts.get(node.name, ClusterStatus()) for node in cluster.site.managers]
     master = cluster.facts.get(cluster.site.master.name, ClusterStatus())
     if any(facts.damage for facts in [master, *managers]):
