@@ -129,3 +129,4 @@ def test_nodes_that_were_left_out_return_from_their_old_cards(home):
     home.wait_for_status()
     home.assert_has_writes("notes", worker)
     home.assert_has_writes("diary", second, third, second)
+    home.wait("a copy on the returned manager", lambda: home.has_copy("diary"))
