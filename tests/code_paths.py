@@ -169,6 +169,7 @@ LONG_FILES = {
         "*/oom_kills.py",
         "bootstrap/*/rebuild*.py",
         "bootstrap/*/renumber*.py",
+        "tests/lab/aging.py",
     ],
     "lab/test_rebuild.py": ["bootstrap/*/rebuild*.py", "*/damage.py", "*/swarm_objects.py", "tests/lab/aging.py"],
     "lab/test_replicated_nodes.py": ["salt/replication", "bootstrap/*/actions/replication.py", *STORIES["eviction"]],

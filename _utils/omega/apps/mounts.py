@@ -322,6 +322,6 @@ def docker_directories() -> list[str]:
     """Return where this node keeps its containers. The owner may have moved them to a disk."""
     try:
         config = files.read(layout.DOCKER_CONFIG)
-    except (OSError, ValueError):
+    except OSError:
         config = None
     return [real_path(dockerd.data_root(config)), real_path(layout.DEFAULT_CONTAINERD_ROOT)]
