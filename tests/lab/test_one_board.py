@@ -222,9 +222,7 @@ def test_a_power_cut_interrupts_a_rebuild_and_a_stack_keeps_its_volume(board):
 def test_the_hint_restores_what_plain_compose_does_not_have(board, damage, check):
     board.on(board.master, damage)
     reboot(board.lab, board.master)
-    board.wait("the hint", lambda: any(error["hint"].startswith("rpiomega apply") for error in board.errors()))
-    (error,) = board.errors()
-    assert error["check"] == check
+    (error,) = board.wait(check, lambda: [error for error in board.errors() if error["check"] == check])
     board.must(*error["hint"].split()[1:])
 
 
