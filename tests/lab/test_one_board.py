@@ -209,6 +209,7 @@ def test_a_power_cut_interrupts_a_rebuild_and_a_stack_keeps_its_volume(board):
 
     assert board.must("exec", "shop", "db", "--", "cat", "/data/note").strip() == "kept"
     board.must("rm", "shop", "--volumes", "--yes")
+    board.on(board.master, "docker image prune --all --force")  # a later test counts the unused images
 
 
 @pytest.mark.parametrize(
