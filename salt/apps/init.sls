@@ -1,5 +1,6 @@
 {#- What a node needs to run apps: Compose, the supervisor, and the data folder. See docs/explanation/supervisor.md. -#}
 {% from 'rpiomega/map.jinja' import omega, node, docker with context %}
+{% from 'apps/version.jinja' import is_damaged with context %}
 {% set apps = omega.apps %}
 
 include:
@@ -144,8 +145,8 @@ apps.version.{{ name }}:
   file.managed:
     - name: {{ apps.versions }}/{{ name }}/compose.json
     - contents_pillar: rpiomega_secrets:apps:{{ name }}
+    - replace: {{ is_damaged(apps.versions ~ '/' ~ name ~ '/compose.json') }}
     - show_changes: False
     - mode: '0600'
     - makedirs: True
-    - unless: python3 -IS -m json.tool {{ apps.versions }}/{{ name }}/compose.json /dev/null
 {% endfor %}

@@ -1,4 +1,5 @@
 {#- On each manager: the pool of the replicated apps, their daemon and their fence. See docs/how-to/replication.md. -#}
+{% from 'apps/version.jinja' import is_damaged with context %}
 {% from 'rpiomega/map.jinja' import omega, roles with context %}
 {% set programs, replication = omega.consul.programs, omega.replication %}
 {% set managers = {} %}
@@ -70,10 +71,10 @@ replication.version.{{ name }}:
   file.managed:
     - name: {{ omega.apps.versions }}/{{ name }}/compose.json
     - contents_pillar: rpiomega_secrets:replicated_apps:{{ name }}
+    - replace: {{ is_damaged(omega.apps.versions ~ '/' ~ name ~ '/compose.json') }}
     - show_changes: False
     - mode: '0600'
     - makedirs: True
-    - unless: python3 -IS -m json.tool {{ omega.apps.versions }}/{{ name }}/compose.json /dev/null
     - watch_in:
       - systemd_unit: replication.daemon
 {% endfor %}

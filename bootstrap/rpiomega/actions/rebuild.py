@@ -38,6 +38,7 @@ from rpiomega.site import Site
 
 # They admit the nodes at the addresses of the site file.
 NETWORK_STATES = ["docker", "firewall", "wireguard"]
+DEPLOYMENT_STATE = "swarm.stack.{}"  # the ID in salt/swarm/init.sls
 SaltJob = Annotated[dict[str, Any], Keys({"jid": str})]
 
 
@@ -253,7 +254,7 @@ class Rebuild:
 
 def _states_of(deployments: Iterable[str]) -> list[dict[str, str]]:
     """Return the `exclude` of `state.apply` for these apps and stacks."""
-    return [{"id": f"swarm.stack.{name}"} for name in deployments]  # salt/swarm/init.sls
+    return [{"id": DEPLOYMENT_STATE.format(name)} for name in deployments]
 
 
 def require_majority(site: Site, without: Collection[str]) -> None:
