@@ -5,7 +5,7 @@ import pytest
 # Containers have their host's clock, and systemd starts no client there.
 CONTAINER = "systemd-detect-virt --container --quiet"
 NTPD = ("/usr/sbin/ntpd", "/usr/sbin/openntpd")
-TIMEOUT = "1min 30s"  # salt/time, as systemd prints it
+TIMEOUT = "45s"  # salt/time, as systemd prints it
 
 
 @pytest.fixture(scope="module")
