@@ -134,7 +134,7 @@ def folder_protected(name, cluster):
     """
     ret = _ret(name, "no app can write to the backups")
     folder = backup_disk.folder(name, cluster)
-    versions = [runtime.App(app).installed() for app in sorted(runtime.installed_mounts())]
+    versions = runtime.versions()
     hanging = requirements.hanging_shares()
     problems = [
         f"{version.name}: {problem}; deploy it, then apply again"

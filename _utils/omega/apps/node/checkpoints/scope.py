@@ -140,8 +140,8 @@ def _own_claims(version: AppVersion) -> list[Claim]:
 def foreign_claims(app: str) -> list[Claim]:
     """Return where others write on this node: apps, containers, people through a file server, and the cluster."""
     claims = list(_of_containers())
-    for other in runtime.installed_mounts().keys() - {app}:
-        if version := runtime.App(other).installed():
+    for version in runtime.versions():
+        if version.name != app:
             claims += ownership.claims_of(version) + _external_volumes(version)
     for configuration, pattern in FILE_SERVERS.items():
         for path in re.findall(pattern, files.read(configuration) or ""):
