@@ -183,7 +183,8 @@ def _deploy(cluster, project, options):
     cluster.session = session
     lock = SimpleNamespace(publish=lambda progress: None)
     deployment = AppDeployment(cluster, project, converted, Builds(session, project), previous, lock)
-    deployment.deploy(record, request, converted.problems, consent, NamePlan(project))
+    if deployment.prepare(record, request, converted.problems, consent, NamePlan(project)):
+        deployment.run()
 
 
 def _project(app, compose):

@@ -75,6 +75,8 @@ class DeployRequest:
 class AppDeployment:
     """One `rpiomega deploy` of an app. `previous`: its record."""
 
+    facts: DeployFacts  # after `prepare`
+
     def __init__(
         self,
         cluster: SshCluster,
@@ -97,15 +99,15 @@ class AppDeployment:
         mode = project.replicate or (self.old.replicate if self.old else "")
         self.version = replace(self.converted.version, replicate="" if mode == OFF else mode)
 
-    def deploy(
+    def prepare(
         self,
         record: AppRecord,
         request: DeployRequest,
         problems: list[str],
         consent: PermissionRequest,
         name_plan: NamePlan,
-    ) -> None:
-        """Deploy the app, and print the result. Raise as `rpiomega.actions.deploy.run.deploy`.
+    ) -> bool:
+        """Choose the node, ask, build and pull; return whether the owner agrees. Raise as `run.deploy`.
 
         :param record: with the options, and the `images` to keep
         :param problems: of the project, found so far
@@ -129,9 +131,9 @@ class AppDeployment:
         uses = self.old.uses if self.old else {}
         draft = replace(record, node=node, version=replace(self.version, uses=uses))
         if not consent.ask(draft, report.new_paths):  # before a build runs any of the project's code
-            return
+            return False
         if not report.problems and not PendingUpload(self.converted, report).confirm(self.session, node):
-            return
+            return False
         cluster.say(*self._notes(node, report))
         if not report.problems:
             earlier = self.previous or read_removed(cluster, node, self.version.name, report)
@@ -142,7 +144,7 @@ class AppDeployment:
         self.lock.publish(progress)
         admitted = consent.admit(self._complete(replace(record, node=node), report, request))
         if not admitted:
-            return
+            return False
         record = admitted
         self.lock.publish(replace(progress, phase="starting"))
         sources = self.converted.sources
@@ -153,9 +155,14 @@ class AppDeployment:
         facts = with_removed(cluster, facts)
         if name_plan.candidates:
             facts = replace(facts, name_search=PortSearch(name_plan, self._with_routes, self.session.yes))
-        if cluster.execute(plan_deploy(facts)):
+        self.facts = facts
+        return True
+
+    def run(self) -> None:
+        """After `prepare`: deploy the app, and print the result. Raise as `run.deploy`."""
+        if self.cluster.execute(plan_deploy(self.facts)):
             self.builds.collect()
-        cluster.say(*self._describe_updates(record))
+        self.cluster.say(*self._describe_updates(self.facts.record))
 
     def _address_problems(self, node: str) -> Iterator[str]:
         """Yield why a node cannot hold the app's address, if that is new."""

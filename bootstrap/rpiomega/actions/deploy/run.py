@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import time
-from dataclasses import replace
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
 
 from omega.apps.node.images.images import successors
 from omega.apps.records import record_store
@@ -47,10 +49,16 @@ def deploy(session: Session, project: Project, request: DeployRequest) -> None:
     """
     records.require_own(session, project.name)
     with lock.hold(session, project.name, request.timeout) as deployment_lock:
-        _deploy(session, project, request, deployment_lock)
+        deployment = prepare(session, project, request, deployment_lock)
+        if deployment:
+            with _about(project):
+                deployment.run()
 
 
-def _deploy(session: Session, project: Project, request: DeployRequest, deployment_lock: lock.DeploymentLock) -> None:
+def prepare(
+    session: Session, project: Project, request: DeployRequest, deployment_lock: lock.DeploymentLock
+) -> app.AppDeployment | StackDeployment | None:
+    """Do all of `deploy` that changes no app: check, ask, build and pull. Return None if the owner declines."""
     name = project.name
     recorded = records.read(session)
     previous = recorded.get(name)
@@ -61,7 +69,7 @@ def _deploy(session: Session, project: Project, request: DeployRequest, deployme
     kind = _choose_kind(session, project, swarm, previous, request.kind)
     record = _new_record(project, request, previous)
     if not _may_replace(session, swarm, name, record.source, previous):
-        return
+        return None
 
     project = replace(project, replicate=request.replicate or project.replicate)
     project = replace(project, address=address.choose(request.address, project.address, previous_app))
@@ -90,20 +98,28 @@ def _deploy(session: Session, project: Project, request: DeployRequest, deployme
     if not name_plan.candidates:  # otherwise the option may still turn out to be wrong
         record = replace(record, ingress_option=_ingress_option(request, previous))
     auto_update = wants_auto_update(request.update, project.update, previous_app)
-    try:
+    with _about(project):
         if isinstance(converted, Conversion):
             app_record = AppRecord(**vars(record), auto_update=auto_update, update_key=project.update)
             deployment = app.AppDeployment(cluster, project, converted, builds, previous_app, deployment_lock)
-            deployment.deploy(app_record, request, problems, consent, name_plan)
-        else:
-            _check_stack(project, request, auto_update, problems)
-            draft = StackRecord(
-                **vars(record), compose=converted.compose, with_registry_auth=request.with_registry_auth
-            )
-            if consent.ask(draft) and (admitted := consent.admit(draft)):
-                _deploy_stack(
-                    cluster, project, converted, builds, admitted, None if request.new_data_path else previous
-                )
+            is_accepted = deployment.prepare(app_record, request, problems, consent, name_plan)
+            return deployment if is_accepted else None
+
+        _check_stack(project, request, auto_update, problems)
+        draft = StackRecord(**vars(record), compose=converted.compose, with_registry_auth=request.with_registry_auth)
+        admitted = consent.admit(draft) if consent.ask(draft) else None
+        if not admitted:
+            return None
+        return StackDeployment(
+            cluster, project, converted, builds, admitted, None if request.new_data_path else previous
+        )
+
+
+@contextlib.contextmanager
+def _about(project: Project) -> Iterator[None]:
+    """Name the project in a refusal that has no other subject."""
+    try:
+        yield
     except Refused as error:
         error.subject = error.subject or project.source
         raise
@@ -249,41 +265,52 @@ def _check_stack(project: Project, request: DeployRequest, auto_update: bool, pr
     compose.refuse(project, problems)
 
 
-def _deploy_stack(
-    cluster: SshCluster,
-    project: Project,
-    converted: stack.Stack,
-    builds: Builds,
-    record: StackRecord,
-    previous: DeploymentRecord | None,
-) -> None:
-    """Deploy a stack. Ask first if a new image would not find the data of `previous`."""
-    for note in project.notes + converted.notes:
-        cluster.say(f"note: {note}")
-    images = builds.unbuilt_images
-    # Swarm chooses nodes that can run an image, so the architecture only decides about a build.
-    any_platform = set(images.values()) - set(builds.optional.values())
-    resolved = pins.choose(cluster, cluster.manager, builds, record.images, {}, any_platform)
-    compose.refuse(project, builds.problems)
-    for error in resolved.errors.values():
-        cluster.warn(f"warning: {error}")  # no refusal: a node may have its own copy
-    built = builds.run()
-    for name, service in converted.compose["services"].items():
-        service["image"] = built.get(name) or resolved.pins.get(images[name], images[name])
-        if name in built:  # Docker's own platform filter is empty for 32-bit ARM
-            placement = service["deploy"].setdefault("placement", {})
-            placement.setdefault("constraints", []).append(f"node.platform.arch == {builds.architecture}")
-    record = replace(
-        record,
-        compose=converted.compose,
-        files=converted.files,
-        images=resolved.pins,
-        private_values=converted.private_values,
-        with_registry_auth=record.with_registry_auth or bool(built),
-    )
-    if previous:
-        known = read_stack_images(cluster, successors(previous.services, record.services))
-        cluster.execute(Plan([*data_path_questions(previous, record, known)], needs_confirmation=False))
-    deploy_stack(cluster, project.name, record)
-    if not cluster.dry_run:
-        builds.collect()
+@dataclass
+class StackDeployment:
+    """One `rpiomega deploy` of a stack. It asks first if a new image would not find the data of `previous`."""
+
+    cluster: SshCluster
+    project: Project
+    converted: stack.Stack
+    builds: Builds
+    record: StackRecord
+    previous: DeploymentRecord | None
+
+    def run(self) -> None:
+        """Deploy the stack, and print the result."""
+        cluster = self.cluster
+        for note in self.project.notes + self.converted.notes:
+            cluster.say(f"note: {note}")
+        record = self._with_images()
+        if self.previous:
+            known = read_stack_images(cluster, successors(self.previous.services, record.services))
+            cluster.execute(Plan([*data_path_questions(self.previous, record, known)], needs_confirmation=False))
+        deploy_stack(cluster, self.project.name, record)
+        if not cluster.dry_run:
+            self.builds.collect()
+
+    def _with_images(self) -> StackRecord:
+        """Resolve and build the images, and return the record with them."""
+        builds = self.builds
+        converted = self.converted
+        images = builds.unbuilt_images
+        # Swarm chooses nodes that can run an image, so the architecture only decides about a build.
+        any_platform = set(images.values()) - set(builds.optional.values())
+        resolved = pins.choose(self.cluster, self.cluster.manager, builds, self.record.images, {}, any_platform)
+        compose.refuse(self.project, builds.problems)
+        for error in resolved.errors.values():
+            self.cluster.warn(f"warning: {error}")  # no refusal: a node may have its own copy
+        built = builds.run()
+        for name, service in converted.compose["services"].items():
+            service["image"] = built.get(name) or resolved.pins.get(images[name], images[name])
+            if name in built:  # Docker's own platform filter is empty for 32-bit ARM
+                placement = service["deploy"].setdefault("placement", {})
+                placement.setdefault("constraints", []).append(f"node.platform.arch == {builds.architecture}")
+        return replace(
+            self.record,
+            compose=converted.compose,
+            files=converted.files,
+            images=resolved.pins,
+            private_values=converted.private_values,
+            with_registry_auth=self.record.with_registry_auth or bool(built),
+        )
