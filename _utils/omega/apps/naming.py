@@ -7,7 +7,7 @@ import json
 import re
 from typing import Any
 
-from omega.core import layout, service_data
+from omega.core import files, layout, service_data
 
 APP_LABEL = "rpiomega.app"  # on an app's containers and volumes: its name
 SUPERVISOR_LABEL = "rpiomega.supervisor"  # on the service that supervises an app, and on its container: the app's name
@@ -28,11 +28,17 @@ FIRST_FORWARD_PORT = 10000  # of the supervisor; the ingress connects to it
 TRY_PREFIX = "rpiomega-try-"
 DRILL_PREFIX = "rpiomega-drill-"
 TRY_SUFFIX = "-try"
+BESIDE_PREFIX = "rpiomega-app-"  # see `AppVersion.beside_original`
 
 
 def is_sealed(name: str) -> bool:
     """Return whether a Compose project, or a container, volume or Swarm service, belongs to a sealed copy."""
     return name.startswith((TRY_PREFIX, DRILL_PREFIX))
+
+
+def is_original(container: dict[str, Any]) -> bool:
+    """Return whether an entry of the Engine API's list of containers is one that an import has stopped."""
+    return container["State"] != "running" and container["Names"][0].endswith(files.BACKUP_SUFFIX)
 
 
 def host_name(name: str) -> str:

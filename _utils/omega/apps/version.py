@@ -15,7 +15,7 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import asdict, dataclass, field, replace
 from typing import Annotated, Any
 
-from omega.apps.naming import APP_LABEL, DEFINITION_LABEL, digest, folder_of
+from omega.apps.naming import APP_LABEL, BESIDE_PREFIX, DEFINITION_LABEL, digest, folder_of
 from omega.core import compose_file, image_names, layout, service_data
 from omega.core.schema import Matches, known_fields
 
@@ -84,6 +84,7 @@ class AppVersion:
     :param uses: {mounted path: ``own`` or ``library``}, as the owner has said; see `omega.apps.ownership`
     :param renumbered: {a former address of the cluster that a port or a built image names: the present one}. The node
         applies it as it starts the app, so the `id` stays, by which backups and checkpoints refer to the version
+    :param is_beside_original: see `beside_original`
     """
 
     compose: dict[str, Any] = field(repr=False)
@@ -97,11 +98,17 @@ class AppVersion:
     address: str = ""
     uses: dict[str, str] = field(default_factory=dict)
     renumbered: dict[str, str] = field(default_factory=dict)
+    is_beside_original: bool = False
 
     @property
     def name(self) -> str:
         """The app's name."""
         return str(self.compose["name"])
+
+    @property
+    def project(self) -> str:
+        """The name of the app's Compose project on its node."""
+        return BESIDE_PREFIX + self.name if self.is_beside_original else self.name
 
     @property
     def id(self) -> str:
@@ -135,7 +142,7 @@ class AppVersion:
     def to_text(self) -> str:
         """Return the version as a Compose file."""
         extension = {key: value for key, value in asdict(self).items() if key != "compose"}
-        return compose_file.dumps(compose_file.escaped({**self.compose, EXTENSION: extension}))
+        return compose_file.dumps(compose_file.escaped({**self.compose, "name": self.project, EXTENSION: extension}))
 
     @classmethod
     def from_text(cls, text: str) -> AppVersion:
@@ -146,7 +153,25 @@ class AppVersion:
             path: ProjectFile(**known_fields(ProjectFile, entry)) for path, entry in extension["files"].items()
         }
         extension["forwards"] = [Forward(**known_fields(Forward, entry)) for entry in extension["forwards"]]
+        compose["name"] = compose["name"].removeprefix(BESIDE_PREFIX)
         return cls(compose, **extension)
+
+    def beside_original(self) -> AppVersion:
+        """
+        Return this version for a node that keeps the containers and volumes from which the app was imported.
+
+        Compose would take those over, so the project and its volumes get other names. The containers keep theirs.
+        """
+        if self.is_beside_original:
+            return self
+        compose = copy.deepcopy(self.compose)
+        for volume in compose["volumes"].values():
+            if not volume.get("external") and volume.get("driver", "local") == "local":
+                volume["name"] = BESIDE_PREFIX + volume["name"]
+        for name, service in compose["services"].items():
+            if service.get("scale", service.get("deploy", {}).get("replicas", 1)) == 1:
+                service.setdefault("container_name", f"{self.name}-{name}-1")
+        return replace(self, compose=compose, is_beside_original=True)
 
     def names(self, section: str) -> set[str]:
         """Return the names that the `volumes` or `networks` have in Docker."""
@@ -230,7 +255,7 @@ class AppVersion:
         mode = service.get("network_mode", "")
         if mode.startswith("service:"):
             return self.endpoint(mode.removeprefix("service:"))
-        container = service.get("container_name") or f"{self.name}-{name}-1"
+        container = service.get("container_name") or f"{self.project}-{name}-1"
         if mode:
             return container, mode
         # Other apps are on an external network, so prefer the app's own.

@@ -190,7 +190,8 @@ def _list_volumes(client: DockerClient) -> tuple[Volume, ...]:
 
 
 def _list_containers(client: DockerClient, services: dict[str, dict[str, str]]) -> tuple[Container, ...]:
-    containers = [_parse_container(item, services) for item in client.api.containers(all=True)]
+    listed = [item for item in client.api.containers(all=True) if not naming.is_original(item)]
+    containers = [_parse_container(item, services) for item in listed]
     return tuple(container for container in containers if not naming.is_sealed(container.name))
 
 

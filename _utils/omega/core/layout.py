@@ -21,6 +21,7 @@ AGENT_CACHE = "/run/rpiomega-agent"  # one folder for each version of `rpiomega.
 SALT_VENV = "/opt/rpiomega/salt"  # if Salt was installed with pip
 APP_DATA = "/srv/rpiomega-data"  # these three have a directory for each app
 APP_VERSIONS = "/var/lib/rpiomega/apps"
+ORIGINALS = "/var/lib/rpiomega/originals"  # also on other Docker hosts; see omega.apps.node.importing.originals
 IMAGE_TAGS = "/var/lib/rpiomega/image-tags"  # see omega.apps.node.images.tags
 PULLS = "/var/lib/rpiomega/pulls"  # see omega.apps.node.images.durable_pull for both
 RUNNING_PULLS = "/run/rpiomega-pulls"

@@ -102,9 +102,10 @@ class Override:
 def _create_volumes(app: App) -> None:
     """Create the volumes as Compose would. It first inspects each, and for a missing one dockerd asks the swarm."""
     version = app.installed()
-    volumes = version.compose.get("volumes", {}) if version else {}
-    for key, volume in volumes.items():
-        labels = {"com.docker.compose.project": app.name, "com.docker.compose.volume": key}
+    if not version:
+        return
+    for key, volume in version.compose.get("volumes", {}).items():
+        labels = {"com.docker.compose.project": version.project, "com.docker.compose.volume": key}
         request = {
             "Name": volume["name"],
             "Driver": volume.get("driver", "local"),

@@ -59,7 +59,7 @@ def referenced_files(files: Iterable[Path], folder: Path) -> list[Path]:
     while True:
         for file in pending:
             bases.add(file.parent)
-            names.update(_read_references(file))
+            names.update(read_references(file))
         read |= pending
         paths = {(base / name, is_yaml) for base in bases for name, is_yaml in names}
         paths |= {(Path(os.path.normpath(path)), is_yaml) for path, is_yaml in paths}
@@ -74,8 +74,8 @@ def referenced_files(files: Iterable[Path], folder: Path) -> list[Path]:
     return sorted(existing | unresolved)
 
 
-def _read_references(file: Path) -> Iterator[tuple[str, bool]]:
-    """Yield the `_references` of all documents in a file. Raise BadInput."""
+def read_references(file: Path) -> Iterator[tuple[str, bool]]:
+    """Yield (path, whether it is a Compose file) for what a Compose file names itself. Raise BadInput."""
     try:
         for document in yaml.load_all(file.read_bytes(), _Loader):
             yield from _references(document, file)

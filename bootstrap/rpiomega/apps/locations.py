@@ -93,7 +93,7 @@ def locate(record: AppRecord, path: str, service: str = "") -> Location:
     """
     version = record.version
     app = version.name
-    everyones = [mount for name in version.services for mount in _mounts(version, name)]
+    everyones = [mount for name in version.services for mount in mounts_of(version, name)]
     mounts = [mount for mount in everyones if service in ("", mount.service)]
     found = _in_containers(app, mounts, normalized(path))
     nested = _nested(mounts, found, normalized(path))
@@ -178,13 +178,13 @@ def _with_mounts(cause: str, hint: str, app: str, mounts: list[ServiceMount]) ->
     return error
 
 
-def _mounts(version: AppVersion, name: str) -> Iterator[ServiceMount]:
+def mounts_of(version: AppVersion, name: str) -> Iterator[ServiceMount]:
     """Yield the mounts of a service. Of two with the same target, the later one counts."""
     service = version.services[name]
     for entry in service.get("volumes_from", []):
         other = entry.partition(":")[0]
         if other in version.services:
-            yield from (replace(mount, service=name) for mount in _mounts(version, other))
+            yield from (replace(mount, service=name) for mount in mounts_of(version, other))
     for entry in service.get("tmpfs", []):
         yield ServiceMount(name, normalized(entry.partition(":")[0]))
     for entry in service["volumes"]:

@@ -5,15 +5,16 @@ from __future__ import annotations
 import glob
 import os
 import socket
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import quote
 
 from omega.apps import ownership
-from omega.apps.naming import APP_LABEL, PROJECT_LABEL, SUPERVISOR_LABEL, incoming_of
+from omega.apps.naming import APP_LABEL, PROJECT_LABEL, SUPERVISOR_LABEL, incoming_of, is_original
 from omega.apps.node import journal, replicas, requirements, runtime, storage
 from omega.apps.node.address import claims, interface
+from omega.apps.node.importing import originals
 from omega.apps.node.runtime import App, engine
 from omega.apps.node.transfer import tree
 from omega.apps.trees import covered
@@ -44,6 +45,7 @@ class NodeReport:
     :param free: bytes, where the app's folder is; with those of an interrupted upload, which the next one deletes
     :param memory: the node's total, in bytes
     :param adopted: {a volume from before that the app will copy: the volume that will keep the original}
+    :param has_original: the app was imported from this node, so it needs `AppVersion.beside_original`
     """
 
     problems: list[str] = field(default_factory=list)
@@ -58,18 +60,27 @@ class NodeReport:
     free: int = 0
     memory: int = 0
     adopted: dict[str, str] = field(default_factory=dict)
+    has_original: bool = False
 
 
-def inspect(version: AppVersion) -> NodeReport:
-    """Return this node's report. `AppVersion.without_settings` has all that it needs. Raise AppError."""
+def inspect(version: AppVersion, is_import: bool = False) -> NodeReport:
+    """
+    Return this node's report. `AppVersion.without_settings` has all that it needs. Raise AppError.
+
+    :param is_import: the app's original will be stopped, and its external volumes will be copied
+    """
+    has_original = bool(originals.read(version.name))
+    if has_original:
+        version = version.beside_original()
     app = App(version.name)
     installed = app.installed()
     fault = requirements.worst_fault(requirements.mounts_of(version), mount_health.TIMEOUT)
     if fault and fault.blocks_data and fault.state != mount_health.ABSENT:  # the other checks would hang or fail
         return NodeReport([f"{fault.message}; {fault.hint}"], installed=installed.id if installed else "")
-    others = _other_containers(app)
+    replaced = _plain_containers(version.name) if is_import and version.is_beside_original else []
+    others = [container for container in _other_containers(app) if container["Id"] not in _ids(replaced)]
     host_paths = [path for path in version.paths() if not within(path, app.folder)]
-    hardware = _devices_and_volumes(version)
+    hardware = _devices(version) if is_import else _devices(version) | _external_volumes(version)
 
     problems = [f"it does not have {name}" for name, exists in sorted(hardware.items()) if not exists]
     problems += _software_problems(version)
@@ -78,6 +89,7 @@ def inspect(version: AppVersion) -> NodeReport:
     problems += filter(None, map(storage.PlainVolume.problem, storage.plain_volumes(version)))
     problems += _unfinished_neighbours(version)
     problems += _conflicts(version, others)
+    problems += [f"{conflict}; publish another" for conflict in port_conflicts(version, replaced)]
     problems += _replication_problems(app, version)
 
     sent = app.data_state().sent
@@ -97,6 +109,7 @@ def inspect(version: AppVersion) -> NodeReport:
         free=files.free_bytes(app.folder) + _interrupted_upload_size(app),
         memory=os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"),
         adopted=_adopted_volumes(version),
+        has_original=has_original,
     )
 
 
@@ -117,23 +130,30 @@ def _interrupted_upload_size(app: App) -> int:
 
 
 def _other_containers(app: App) -> list[dict[str, Any]]:
-    return [
-        container
-        for container in runtime.containers()
-        if container["Labels"].get(APP_LABEL) != app.name and SUPERVISOR_LABEL not in container["Labels"]
-    ]
+    others = [item for item in runtime.containers() if item["Labels"].get(APP_LABEL) != app.name]
+    return [item for item in others if SUPERVISOR_LABEL not in item["Labels"] and not is_original(item)]
+
+
+def _plain_containers(project: str) -> list[dict[str, Any]]:
+    return [item for item in runtime.containers(f"{PROJECT_LABEL}={project}") if APP_LABEL not in item["Labels"]]
+
+
+def _ids(containers: list[dict[str, Any]]) -> list[str]:
+    return [container["Id"] for container in containers]
 
 
 def _name_of(container: dict[str, Any]) -> str:
     return container["Names"][0].removeprefix("/")
 
 
-def _devices_and_volumes(version: AppVersion) -> dict[str, bool]:
-    """Return whether this node has each device and each external volume."""
-    exists = {device: os.path.exists(device) for device in version.devices()}
-    for volume in version.external("volumes"):
-        exists[volume] = bool(engine("GET", f"/volumes/{quote(volume)}"))
-    return exists
+def _devices(version: AppVersion) -> dict[str, bool]:
+    """Return whether this node has each device."""
+    return {device: os.path.exists(device) for device in version.devices()}
+
+
+def _external_volumes(version: AppVersion) -> dict[str, bool]:
+    """Return whether this node has each external volume."""
+    return {volume: bool(engine("GET", f"/volumes/{quote(volume)}")) for volume in version.external("volumes")}
 
 
 def _must_send(path: str, file: ProjectFile, sent_digest: str | None) -> bool:
@@ -208,12 +228,12 @@ def _replication_problems(app: App, version: AppVersion) -> Iterator[str]:
 
 
 def _conflicts(version: AppVersion, others: list[dict[str, Any]]) -> Iterator[str]:
-    """Yield what other containers or programs hold of the app's names, volumes and ports."""
+    """Yield what other containers hold of the app's names and volumes."""
     container_names = {f"/{service.get('container_name')}" for service in version.services.values()}
     plain_volumes = {volume.name for volume in storage.plain_volumes(version)}
     for container in others:
         if container["Labels"].get(PROJECT_LABEL) == version.name:
-            yield f"Compose already runs {version.name} there; stop it: docker compose -p {version.name} down"
+            yield f"Compose already runs {version.name} there; bring it in with `rpiomega import`"
         elif container_names & set(container["Names"]):
             yield f"another container has the name {_name_of(container)}; change `container_name`"
         elif any(mount.get("Name") in plain_volumes for mount in container["Mounts"]):
@@ -224,9 +244,6 @@ def _conflicts(version: AppVersion, others: list[dict[str, Any]]) -> Iterator[st
         owner = (existing.get("Labels") or {}).get(APP_LABEL, version.name)
         if owner != version.name:
             yield f"volume {volume['name']} belongs to the app {owner}; declare it as `external`"
-
-    for conflict in port_conflicts(version):
-        yield f"{conflict}; publish another"
 
 
 def _is_dependent(container: dict[str, Any], version: AppVersion) -> bool:
@@ -248,9 +265,9 @@ def _is_of_node(address: str) -> bool:
     return address in ("", "0.0.0.0", *own) or address.startswith("127.")
 
 
-def port_conflicts(version: AppVersion) -> Iterator[str]:
-    """Yield the published ports that this node cannot bind, with the cause. Those that the app holds do not count."""
-    own = runtime.containers(f"{APP_LABEL}={version.name}")
+def port_conflicts(version: AppVersion, replaced: Sequence[dict[str, Any]] = ()) -> Iterator[str]:
+    """Yield the published ports that this node cannot bind, except those of the app and of `replaced` containers."""
+    own = [*runtime.containers(f"{APP_LABEL}={version.name}"), *replaced]
     held = {(port.get("PublicPort"), port["Type"]) for item in own for port in item["Ports"] or []}
     for port in [port for service in version.with_bound_ports().services.values() for port in service.get("ports", [])]:
         number = str(port.get("published", ""))

@@ -318,6 +318,17 @@ def receive(version: AppVersion, options: ReleaseOptions) -> list[str]:
         return store.describe_kept(app, options.release)
 
 
+def start_received(name: str) -> None:
+    """After `receive`: install the uploaded files, and start the containers. Wait neither for them nor a supervisor."""
+    app = App(name)
+    with app.locked():
+        version = app.installed()
+        if not version:
+            raise Failure(f"this node does not have {name}", "run the same command again")
+        _switch(app, None, version, _install_files(app, version))
+        app.start(version)
+
+
 def settle(name: str) -> None:
     """Finish the renames of an interrupted restore or move now. Raise Failure if a disk does not allow that."""
     app = App(name)

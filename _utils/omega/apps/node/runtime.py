@@ -575,8 +575,20 @@ def _compose_file(version: AppVersion) -> str:
         pin = service["labels"].get(service_data.IMAGE_LABEL, service["image"])
         return image_versions.environment((image(pin) or {}).get("Config") or {})
 
-    covered = backup_guard.with_covers(version.with_bound_ports())
+    covered = backup_guard.with_covers(_on_original_networks(version).with_bound_ports())
     return local_names.added_to(covered, driver_of, environment_of).to_text()
+
+
+def _on_original_networks(version: AppVersion) -> AppVersion:
+    """Compose would replace the networks of an imported app's original, which could then not start again."""
+    if not version.is_beside_original:
+        return version
+    networks = dict(version.compose["networks"])
+    for key, network in networks.items():
+        labels = (engine("GET", f"/networks/{quote(network['name'])}") or {}).get("Labels") or {}
+        if labels.get(naming.PROJECT_LABEL) == version.name:
+            networks[key] = {"name": network["name"], "external": True}
+    return replace(version, compose={**version.compose, "networks": networks})
 
 
 def _service_state(container: dict[str, Any]) -> ServiceState:

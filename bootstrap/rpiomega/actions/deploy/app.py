@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from typing import Any
 
-from omega.apps import memory
+from omega.apps import memory, ownership
 from omega.apps.memory import MemoryDemand
 from omega.apps.node import preflight
 from omega.apps.node.address import claims
@@ -53,6 +53,20 @@ from rpiomega.apps.names import NamePlan
 
 
 @dataclass(frozen=True)
+class ImportedFrom:
+    """What a deployment needs of the project that `rpiomega import` replaces.
+
+    :param pins: as `CommonRecord.images`
+    :param uses: as `AppVersion.uses`
+    :param is_on_node: its host is a node; see `AppVersion.beside_original`
+    """
+
+    pins: dict[str, str]
+    uses: dict[str, str]
+    is_on_node: bool
+
+
+@dataclass(frozen=True)
 class DeployRequest:
     """The options of `rpiomega deploy`; "" for one that was not given. `timeout`: seconds."""
 
@@ -70,6 +84,7 @@ class DeployRequest:
     no_backup: bool = False
     update: str = ""
     address: str = ""
+    original: ImportedFrom | None = None
 
 
 class AppDeployment:
@@ -117,7 +132,12 @@ class AppDeployment:
         problems = [*problems, *replication.problems(site, self.version, self.old)]
         compose.refuse(self.project, problems)
         compose.refuse(self.project, compose.converted_problems(self.version.to_text()))
-        node, report = self._choose_node(request.node)
+        original = request.original
+        if (original and original.is_on_node) or (self.old and self.old.is_beside_original):
+            self.version = self.version.beside_original()
+        node, report = self._choose_node(request.node, is_import=bool(original))
+        if report.has_original:
+            self.version = self.version.beside_original()
         if self.previous and self.old and report.installed not in ("", self.old.id):
             # After an interrupted update, the recorded images may be older than the data.
             self.previous = reconcile(cluster, node, self.previous)
@@ -135,7 +155,11 @@ class AppDeployment:
         if not report.problems and not PendingUpload(self.converted, report).confirm(self.session, node):
             return False
         cluster.say(*self._notes(node, report))
-        if not report.problems:
+        if original:
+            compose.refuse(self.project, [f"{node}: {problem}" for problem in report.problems])
+            self.version = replace(self.version, uses=original.uses | ownership.labelled_uses(self.version))
+            record = replace(record, images=original.pins)
+        elif not report.problems:
             earlier = self.previous or read_removed(cluster, node, self.version.name, report)
             self.version = with_uses(cluster, node, self.version, earlier.version if earlier else None)
 
@@ -185,14 +209,14 @@ class AppDeployment:
         if all(image == pin for image, pin in record.images.items()):
             yield "note: none of its images has a tag in a registry, so there is nothing to update"
 
-    def _choose_node(self, requested: str) -> tuple[str, NodeReport]:
+    def _choose_node(self, requested: str, is_import: bool) -> tuple[str, NodeReport]:
         """Return the node of the app, and its report. Raise Refused (``no_node``)."""
         cluster = self.cluster
         has_grown = not self.old or memory.needed_by(self.version) > memory.needed_by(self.old)
         has_node = bool(cluster.placement.holder(self.project.name))
         others = cluster.read_app_records() if has_grown or not has_node else {}
         candidates = candidate_nodes(cluster.site, cluster.placement, self.version, requested, others)
-        reports = cluster.query_all(candidates, preflight.inspect, self.version.without_settings())
+        reports = cluster.query_all(candidates, preflight.inspect, self.version.without_settings(), is_import)
         for report in reports.values():
             report.problems.extend(PendingUpload(self.converted, report).problems())
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from functools import cached_property
 from typing import Any
 
@@ -27,10 +27,14 @@ from rpiomega.site import Site
 
 
 class SshCluster(Cluster):
-    """The cluster of a session. It shares its readings of the swarm and the records with `ps`, `logs` and `config`."""
+    """The cluster of a session. It shares its readings of the swarm and the records with `ps`, `logs` and `config`.
 
-    def __init__(self, session: Session) -> None:
-        super().__init__(site_facts(session.site), SshTransport(session), TerminalUser(session), session.dry_run)
+    :param hosts: {name: connection} of machines that are no nodes, such as the old host of an import
+    """
+
+    def __init__(self, session: Session, hosts: Mapping[str, Node] | None = None) -> None:
+        transport = SshTransport(session, hosts)
+        super().__init__(site_facts(session.site), transport, TerminalUser(session), session.dry_run)
         self.session = session
 
     @cached_property
@@ -68,9 +72,9 @@ def site_facts(site: Site) -> SiteFacts:
 class SshTransport(Transport):
     """The SSH connections of a session. The base class documents the methods."""
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: Session, hosts: Mapping[str, Node] | None = None) -> None:
         self._session = session
-        self._connections: dict[str, Node] = {}
+        self._connections = dict(hosts or {})
         self._locks: list[DeploymentLock] = []
 
     def _connect(self, node: str) -> Node:

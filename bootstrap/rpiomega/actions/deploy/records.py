@@ -19,6 +19,8 @@ def require_own(session: Session, name: str) -> None:
         raise BadInput(f"invalid name {name!r}", "a name has lower-case letters, digits, - and _")
     if naming.is_sealed(f"{name}-"):
         raise Refused("reserved_name", f"the name {name} is reserved for sealed copies", "use another name")
+    if name.startswith(naming.BESIDE_PREFIX):
+        raise Refused("reserved_name", f"the name {name} is reserved for imported apps", "use another name")
     if name == routes.INGRESS_STACK:
         hint = f"use another name; the section `ingress` of {session.site_file} controls this stack"
         raise Refused("reserved_name", f"the name {name} is reserved for the ingress", hint)

@@ -139,7 +139,7 @@ def _own_claims(version: AppVersion) -> list[Claim]:
 
 def foreign_claims(app: str) -> list[Claim]:
     """Return where others write on this node: apps, containers, people through a file server, and the cluster."""
-    claims = list(_of_containers())
+    claims = list(_of_containers(app))
     for version in runtime.versions():
         if version.name != app:
             claims += ownership.claims_of(version) + _external_volumes(version)
@@ -156,8 +156,10 @@ def foreign_claims(app: str) -> list[Claim]:
     return [claim for claim in everywhere if claim.path != folder_of(app)]
 
 
-def _of_containers() -> Iterator[Claim]:
+def _of_containers(app: str) -> Iterator[Claim]:
     for container in runtime.containers():
+        if naming.is_original(container) or container["Labels"].get(naming.PROJECT_LABEL) == app:
+            continue
         if {naming.APP_LABEL, naming.SUPERVISOR_LABEL} & container["Labels"].keys():
             continue
         reason = f"the container {container['Names'][0].lstrip('/')} writes there"

@@ -61,6 +61,11 @@ def checksum_copy(staging: str, changed: list[str]) -> tree.Checksum:
     return tree.checksum(staging, set(changed))
 
 
+def lock_file_of(staging: str) -> str:
+    """Return the file that `prepare` locks."""
+    return f"{staging}{files.TEMPORARY}.lock"
+
+
 def prepare(staging: str) -> IO[str]:
     """
     Prepare for a copy, and return a locked file that the caller keeps open. Raise Failure.
@@ -71,7 +76,7 @@ def prepare(staging: str) -> IO[str]:
     aside.require_no_link(staging)
     mounts.require_none_inside(staging)
     os.makedirs(staging, mode=0o700, exist_ok=True)
-    lock = open(f"{staging}{files.TEMPORARY}.lock", "w", encoding="ascii")  # noqa: SIM115 - the caller closes it
+    lock = open(lock_file_of(staging), "w", encoding="ascii")  # noqa: SIM115 - the caller closes it
     if holder := files.holder(lock.name):
         with contextlib.suppress(ProcessLookupError):
             os.kill(holder, signal.SIGKILL)

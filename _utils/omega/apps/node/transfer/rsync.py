@@ -27,6 +27,7 @@ RESERVE = 100_000_000  # bytes that must remain free on the target node
 RESERVE_INODES = 1000
 SPACE_INTERVAL = 0.05  # seconds between two checks of the free space
 DATA = "/data/"  # the files inside the sandbox
+SINGLE_FILE = "file"  # its name in DATA, if the path to copy is a file
 SOURCE = "/source/"
 
 # For both ends. --modify-window=-1 compares nanoseconds.
@@ -71,6 +72,8 @@ def install_packages() -> None:
     missing = [package for command, package in PACKAGES.items() if not shutil.which(command)]
     if not missing:
         return
+    if not shutil.which("apt-get"):  # the old host of an import
+        raise Failure(f"it lacks {' and '.join(missing)}", "install them there")
     result = apt.get("install", *missing)
     if result.returncode:  # the package lists may be months old
         apt.update()
@@ -143,7 +146,8 @@ def sandbox(directory: str, writable: bool, source: str = "") -> list[str]:
         command += ["--ro-bind-try", path, path]
     if source:
         command += ["--ro-bind", source, SOURCE]
-    return [*command, "--bind" if writable else "--ro-bind", directory, DATA, "--remount-ro", "/", "--"]
+    target = DATA + SINGLE_FILE if os.path.isfile(directory) else DATA
+    return [*command, "--bind" if writable else "--ro-bind", directory, target, "--remount-ro", "/", "--"]
 
 
 def _is_nearly_full(directory: str) -> bool:

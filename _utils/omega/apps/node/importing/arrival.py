@@ -1,0 +1,60 @@
+"""The node's part of an import: it installs the copied data, or sets it aside again. All functions raise Failure."""
+
+from __future__ import annotations
+
+import os
+import time
+
+from omega.apps.node import data_phases, release
+from omega.apps.node.checkpoints import store
+from omega.apps.node.checkpoints.model import FAILED
+from omega.apps.node.importing.survey import AbsolutePath
+from omega.apps.node.runtime import BACKUP_LOCK, App, engine
+from omega.apps.node.transfer import directory, rsync
+from omega.apps.trees import Tree
+from omega.apps.version import AppVersion
+from omega.core import files
+
+
+def create_volume(name: str) -> AbsolutePath:
+    """Create a volume unless it exists, and return its directory."""
+    return os.path.realpath(engine("POST", "/volumes/create", {"Name": name})["Mountpoint"])
+
+
+def staging_of_file(place: str) -> str:
+    """Return the directory into which a single file is copied, on its way to a place in a checkpoint."""
+    return place + files.TEMPORARY
+
+
+def install(
+    version: AppVersion, options: release.ReleaseOptions, directories: list[str], single_files: list[str]
+) -> list[str]:
+    """
+    Call `release.receive` for the copies at these places in `options.source`, and return its result.
+
+    The project's files that were among them keep their owners: a deployment sends them only once they have changed.
+    """
+    for staging in (*directories, *map(staging_of_file, single_files)):
+        files.remove(directory.lock_file_of(staging))
+    for place in single_files:
+        os.replace(f"{staging_of_file(place)}/{rsync.SINGLE_FILE}", place)
+        os.rmdir(staging_of_file(place))
+    os.sync()
+    kept = release.receive(version, options)
+    present = {path: file.digest for path, file in version.files.items() if os.path.lexists(path)}
+    App(version.name).update_data_state(sent=present)
+    return kept
+
+
+def withdraw(name: str, trees: list[Tree]) -> list[str]:
+    """Remove an app whose original counts again, and set these trees aside. Return `release.Activation.kept`."""
+    release.uninstall(name)
+    app = App(name)
+    with app.locked(), app.locked(BACKUP_LOCK):
+        trees = [tree for tree in trees if tree.has_files()]
+        if not trees:
+            return []
+        checkpoint = data_phases.create_aside(app, FAILED, trees, "", time.time())
+        store.set_aside(app, checkpoint)
+        data_phases.remove_emptied(checkpoint)
+        return store.describe_kept(app, checkpoint.release)

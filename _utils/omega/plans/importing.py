@@ -1,0 +1,276 @@
+"""
+`import`: apps take over from projects under plain Compose, whose host may be a node or any other machine.
+
+As in a move, the data is copied while the originals run. Their host's `originals.Handover` is the commit: before it, a
+repeated import copies the data again; after it, the node's data counts. The originals are only ever stopped.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import time
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field
+
+from omega.apps import naming
+from omega.apps.node import placement, release
+from omega.apps.node.checkpoints import store
+from omega.apps.node.checkpoints.model import ASIDE
+from omega.apps.node.importing import answers, arrival, originals
+from omega.apps.node.importing.answers import PortAnswer
+from omega.apps.node.transfer import rsync
+from omega.apps.node.transfer.rsync import CopyPass
+from omega.apps.trees import Tree
+from omega.apps.version import AppVersion
+from omega.core import service_data
+from omega.core.errors import Failure, Refused
+from omega.plans.base import Operation, Plan
+from omega.plans.cluster import Cluster
+from omega.plans.copier import Copier
+from omega.plans.operations import AssignNode
+
+PARALLEL_COPIES = 3  # while the apps are down; sshd allows ten sessions on one connection
+AGAIN = "run the same command again"
+
+
+@dataclass(frozen=True)
+class Transfer:
+    """
+    A file or directory of the old host, and its `place` on the node, without links.
+
+    :param may_change: False for the project's configuration, which is copied before the original stops
+    """
+
+    origin: str
+    place: str
+    is_file: bool = False
+    may_change: bool = True
+
+
+@dataclass
+class Newcomer:
+    """
+    An app to import.
+
+    :param trees: the app's folder and the host paths that get `transfers`
+    :param leftovers: the trees in which the node has data of an earlier app or import of this name
+    :param upload: sends those files of the project that are no `transfers`
+    :param answers: of the original; the import reads them unless an interrupted one has
+    """
+
+    version: AppVersion
+    transfers: list[Transfer]
+    trees: list[Tree]
+    leftovers: list[Tree] = field(default_factory=list)
+    upload: Operation | None = None
+    answers: list[PortAnswer] = field(default_factory=list)
+
+    @property
+    def name(self) -> str:
+        """The name of the app, and of its original."""
+        return self.version.name
+
+
+def plan_import(newcomers: Sequence[Newcomer], host: str, node: str, timeout: float) -> Plan:
+    """
+    Return the plan that ends when a group of apps answers on a node. Their deployment, with its routes, follows.
+
+    :param newcomers: in the order in which they start
+    :param timeout: seconds for an app to give the answers of its original
+    """
+    plan = Plan(needs_confirmation=False, interrupt_hint=f"The originals may be stopped: {AGAIN}.")
+    copies = [CopyAhead(newcomer, host, node) for newcomer in newcomers]
+    stop = StopOriginals(newcomers, host, node)
+    plan.operations += [*copies, *(Claim(newcomer.name, node) for newcomer in newcomers), stop]
+    plan.operations += [Install(copies, stop), Start(newcomers, host, node), CompareAnswers(stop, timeout)]
+    return plan
+
+
+@dataclass
+class CopyAhead(Operation):
+    """Copies the data of a running original to a checkpoint of the node, where the next attempt finds it."""
+
+    newcomer: Newcomer
+    host: str
+    node: str
+    incoming: str = field(default="", init=False)
+    places: dict[Transfer, str] = field(default_factory=dict, init=False)
+    _copiers: dict[Transfer, Copier] = field(default_factory=dict, init=False)
+
+    def describe(self) -> list[str]:
+        return [f"copy the data of {self.newcomer.name} to {self.node} while it runs"]
+
+    def run(self, cluster: Cluster) -> None:
+        newcomer = self.newcomer
+        if newcomer.leftovers:
+            _withdraw(cluster, self.node, newcomer.name, newcomer.leftovers)
+        if newcomer.transfers:
+            for machine in {self.host, self.node}:
+                cluster.call(machine, rsync.install_packages)
+        origin = service_data.slug(self.host)
+        incoming = cluster.call(self.node, store.open_incoming, newcomer.name, newcomer.trees, origin)
+        incoming.places(newcomer.trees)  # validates the answer
+        self.incoming = incoming.id
+        self.places = {transfer: incoming.place_of(transfer.place) for transfer in newcomer.transfers}
+        for transfer, place in self.places.items():
+            self._copiers[transfer] = Copier(transfer.origin, self.host, self.node, place)
+            if not transfer.may_change:
+                self.copy_rest(cluster, transfer)
+            elif not transfer.is_file:
+                self._copiers[transfer].copy_live(cluster)
+
+    def copy_rest(self, cluster: Cluster, transfer: Transfer) -> None:
+        """Copy and verify what the node still lacks of a file or directory that no longer changes."""
+        if not transfer.is_file:
+            self._copiers[transfer].copy_final(cluster)
+            return
+        staging = arrival.staging_of_file(self.places[transfer])
+        cluster.copy(self.host, self.node, CopyPass(transfer.origin, staging, verify=True, final=True))
+
+
+@dataclass
+class Claim(AssignNode):
+    """Gives the node the app's label, and takes it back if the import fails: the next one may choose another node."""
+
+    def undo(self, cluster: Cluster) -> str:
+        with contextlib.suppress(Failure):  # the originals run again, and a label alone starts nothing
+            cluster.call(cluster.manager, placement.move_label, naming.label_of(self.app), "")
+        return ""
+
+
+@dataclass
+class StopOriginals(Operation):
+    """Notes what the originals answer, and stops them. `stopped_at`: the `time.monotonic` of that."""
+
+    newcomers: Sequence[Newcomer]
+    host: str
+    node: str
+    stopped_at: float = field(default=0.0, init=False)
+
+    @property
+    def names(self) -> str:
+        """Those of the apps, for messages."""
+        return ", ".join(newcomer.name for newcomer in self.newcomers)
+
+    def describe(self) -> list[str]:
+        return [f"stop {self.names} on {self.host}"]
+
+    def run(self, cluster: Cluster) -> None:
+        for newcomer in self.newcomers:
+            newcomer.answers = cluster.query(self.host, answers.read, newcomer.name) or newcomer.answers
+        self.stopped_at = time.monotonic()
+        expected = {newcomer.name: newcomer.answers for newcomer in self.newcomers}
+        cluster.call(self.host, originals.stop, expected, self.node)
+        cluster.say(f"stopped {self.names} on {self.host}")
+
+    def undo(self, cluster: Cluster) -> str:
+        try:
+            cluster.call(self.host, originals.resume, [newcomer.name for newcomer in self.newcomers])
+        except Failure as error:
+            error.hint = f"{self.names} may be down, and no data is lost; when {self.host} is back, {AGAIN}"
+            raise
+        return f"{self.names} was started on {self.host} again, with the data from the moment of its stop"
+
+
+@dataclass
+class Install(Operation):
+    """Copies the last changes, compares the copies with the originals, and has the node put them in place."""
+
+    copies: Sequence[CopyAhead]
+    stop: StopOriginals
+    _installed: list[Newcomer] = field(default_factory=list, init=False)
+
+    def describe(self) -> list[str]:
+        return [f"copy and verify the last changes, and install the copy on {self.stop.node}"]
+
+    def run(self, cluster: Cluster) -> None:
+        passes = []
+        for copy in self.copies:
+            changing = [transfer for transfer in copy.places if transfer.may_change]
+            passes += [functools.partial(copy.copy_rest, cluster, transfer) for transfer in changing]
+        with ThreadPoolExecutor(PARALLEL_COPIES) as workers:
+            list(workers.map(lambda copy_rest: copy_rest(), passes))
+
+        for copy in self.copies:
+            newcomer = copy.newcomer
+            self._installed.append(newcomer)
+            options = release.ReleaseOptions(0, ASIDE, newcomer.trees, copy.incoming, time.time())
+            directories = [place for transfer, place in copy.places.items() if not transfer.is_file]
+            single_files = [place for transfer, place in copy.places.items() if transfer.is_file]
+            cluster.say(*cluster.call(copy.node, arrival.install, newcomer.version, options, directories, single_files))
+
+    def undo(self, cluster: Cluster) -> str:
+        # Nothing runs on the node, so a dead one must not keep the originals from starting.
+        with contextlib.suppress(Failure):
+            for newcomer in reversed(self._installed):
+                _withdraw(cluster, self.stop.node, newcomer.name, newcomer.trees)
+        return ""
+
+
+@dataclass
+class Start(Operation):
+    """Starts the containers of all apps without waiting for any, since they may need each other."""
+
+    newcomers: Sequence[Newcomer]
+    host: str
+    node: str
+    _started: list[str] = field(default_factory=list, init=False)
+
+    def describe(self) -> list[str]:
+        return [f"start the same images on {self.node}"]
+
+    def run(self, cluster: Cluster) -> None:
+        for newcomer in self.newcomers:
+            if newcomer.upload:
+                newcomer.upload.run(cluster)
+            cluster.call(self.host, originals.set_phase, newcomer.name, originals.HANDED_OVER)
+        for newcomer in self.newcomers:
+            self._started.append(newcomer.name)
+            cluster.call(self.node, release.start_received, newcomer.name)
+
+    def undo(self, cluster: Cluster) -> str:
+        try:
+            for name in reversed(self._started):
+                cluster.call(self.node, release.uninstall, name)
+        except Failure as error:  # the node may still run the app, with newer data than the original's
+            error.hint = f"the originals stay stopped, and no data is lost; when {self.node} is back, {AGAIN}"
+            raise
+        return ""
+
+
+@dataclass
+class CompareAnswers(Operation):
+    """Waits until each app answers as its original did."""
+
+    stop: StopOriginals
+    timeout: float
+
+    def describe(self) -> list[str]:
+        return [f"compare the answers, and start {self.stop.names} on {self.stop.host} again if they differ"]
+
+    def run(self, cluster: Cluster) -> None:
+        stop = self.stop
+        for newcomer in stop.newcomers:
+            require_same_answers(cluster, stop.node, newcomer.version, newcomer.answers, self.timeout)
+        downtime = time.monotonic() - stop.stopped_at
+        cluster.say(f"{stop.names}: the same answers on {stop.node}, after {downtime:.0f} s of downtime")
+
+
+def require_same_answers(
+    cluster: Cluster, node: str, version: AppVersion, expected: list[PortAnswer], timeout: float
+) -> None:
+    """Wait until an app is ready, and gives these answers. Raise Refused (``other_answers``) if it does not."""
+    activation = cluster.call(node, release.activate, version, release.ReleaseOptions(timeout, is_first=True))
+    differences = [activation.error] if activation.error else []
+    differences = differences or cluster.call(node, answers.await_same, version.project, expected, timeout)
+    if differences:
+        cluster.show_service_logs(activation.logs)
+        cause = f"{version.name} does not work on {node} as its original did: {'; '.join(differences)}"
+        raise Refused("other_answers", cause, "see `rpiomega help import troubleshooting`")
+
+
+def _withdraw(cluster: Cluster, node: str, app: str, trees: list[Tree]) -> None:
+    for line in cluster.call(node, arrival.withdraw, app, trees):
+        cluster.say(f"{node} has {line}")
