@@ -151,6 +151,7 @@ site:
   journal:
     storage: keep
     max_use: ''
+  apps: {}
 node:
   host: ''
   address: ''

@@ -27,8 +27,8 @@ from rpiomega.remote.ssh import Pool, Remote, SshError
 from rpiomega.site import Site, document, load, selection
 from rpiomega.site.board import Users
 from rpiomega.site.load import parse
+from rpiomega.site.selection import FETCHED
 
-FETCHED = "fetched"  # the folder, beside the site file, for the files that it names
 KNOWN_HOSTS = f"{FETCHED}/known_hosts"
 NAME_TAKEN_HINT = "run the command in that folder to update it, choose another --name"
 

@@ -55,11 +55,15 @@ def convert(project: Project) -> Conversion:
     return _Converter(project).convert()
 
 
-def place_in_folder(project_folder: Path, path: Path) -> str:
-    """Return where a path of the workstation is in the app's folder."""
-    for name, base in (("project", project_folder), ("home", Path.home())):
-        if path.is_relative_to(base):
-            return str(name / path.relative_to(base))
+def place_in_folder(project_folder: Path, path: Path, from_home: bool = True) -> str:
+    """Return where a path of the workstation is in the app's folder.
+
+    :param from_home: False for a path that is relative to a site folder, which may be in the home directory or not
+    """
+    if path.is_relative_to(project_folder):
+        return str("project" / path.relative_to(project_folder))
+    if from_home and path.is_relative_to(Path.home()):
+        return str("home" / path.relative_to(Path.home()))
     parts = Path(os.path.relpath(path, project_folder)).parts
     downwards = [part for part in parts if part != ".."]
     return str(Path("parent", *downwards))
@@ -148,7 +152,7 @@ class _Converter:
         if not path:
             source = normalized(source)
             return naming.timezone_of(self.project.name) if source == "/etc/timezone" else source
-        place = place_in_folder(self.project.folder, path)
+        place = place_in_folder(self.project.folder, path, source.startswith("~") or not self.project.site_folder)
         outer = [other for other in self.written if path.is_relative_to(other)]
         is_written = outer or any(other.is_relative_to(path) for other in self.written)
         if read_only and not is_written and os.path.exists(path):

@@ -64,6 +64,9 @@ class Project:
     :param replicate: its `x-replicate`: one of REPLICATE_MODES, or ""
     :param update: its `x-update`: one of UPDATE_MODES, or ""
     :param address: its `x-address`: an IPv4 address, OFF, or ""
+    :param env_files: the absolute paths of those that were named, or of .env if it exists
+    :param profiles: those that were named
+    :param site_folder: without links, if the project is in it; see `rpiomega.actions.deploy.listing.located`
     """
 
     files: list[Path]
@@ -76,6 +79,9 @@ class Project:
     replicate: str = ""
     update: str = ""
     address: str = ""
+    env_files: list[Path] = field(default_factory=list)
+    profiles: list[str] = field(default_factory=list)
+    site_folder: Path | None = None
 
     @property
     def name(self) -> str:
@@ -108,6 +114,19 @@ class Project:
         return {
             key: value for key, value in self.variables.items() if re.search(rf"\$\{{?{re.escape(key)}\b", self.text)
         }
+
+    @property
+    def origin(self) -> str:
+        """The path of the first file, which tells projects of the same name apart; the same in each checkout."""
+        return self.site_path(self.files[0]) or os.path.abspath(self.files[0])
+
+    def site_path(self, path: Path) -> str:
+        """Return a path relative to the site folder; "" unless both it and the project are in there."""
+        absolute = Path(os.path.abspath(path))
+        for folder in reversed((absolute, *absolute.parents)):  # a link may lead to the site folder
+            if self.site_folder and folder.resolve() == self.site_folder:
+                return str(absolute.relative_to(folder))
+        return ""
 
     def local_path(self, source: str) -> Path | None:
         """Return the workstation's path that a mount's source means; None if it means a path of the node."""
@@ -173,6 +192,8 @@ def load(
         replicate=_mode(config.document, "x-replicate", REPLICATE_MODES, source),
         update=_mode(config.document, "x-update", UPDATE_MODES, source),
         address=_address(config.document, source),
+        env_files=[Path(os.path.abspath(path)) for path in env_files],
+        profiles=list(profiles or filter(None, environment.get("COMPOSE_PROFILES", "").split(","))),
     )
 
 

@@ -73,11 +73,11 @@ def parse(build: dict[str, Any], subject: str, pull: bool = False) -> BuildSpec:
         dockerfile = path.relative_to(context).as_posix()
     else:
         external = path.read_bytes()
-    ignored = _patterns(Path(f"{path}.dockerignore"), context / ".dockerignore")
+    ignored = patterns(Path(f"{path}.dockerignore"), context / ".dockerignore")
     return BuildSpec(subject, context, dockerfile, external, ignored, options, args)
 
 
-def _patterns(*candidates: Path) -> list[str]:
+def patterns(*candidates: Path) -> list[str]:
     """Return the patterns of the first ignore file that exists."""
     for path in candidates:
         if path.is_file():

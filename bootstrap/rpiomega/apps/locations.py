@@ -147,7 +147,7 @@ def _in_compose_file(record: AppRecord, mounts: list[ServiceMount], path: str) -
     written = normalized(path)
     is_volume = written.partition("/")[0] in record.version.compose["volumes"] and not path.startswith(".")
     if not is_volume and not path.startswith("/"):
-        project = Path(record.source).parent
+        project = Path("/site", record.source).parent  # any folder will do for a project in the site folder
         local = Path(os.path.normpath(project / os.path.expanduser(path)))
         written = as_written(app, f"{naming.folder_of(app)}/{place_in_folder(project, local)}")
     matches = _innermost(mounts, written, lambda mount: mount.written)

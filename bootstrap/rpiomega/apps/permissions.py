@@ -25,8 +25,9 @@ from omega.core.service_data import within
 from omega.repository import backup_disk
 from rpiomega.apps import ingress, node_ports
 from rpiomega.apps.compose import CLOCK_FILES, Project, all_labels, without_extensions
-from rpiomega.site import Site
+from rpiomega.site import Site, selection
 
+OF_WORKSTATION = ("env:", "file:")  # the prefixes of the permissions that guard this machine
 # These act only on the service's own containers, or are checked by other functions of this module.
 _HARMLESS_KEYS = re.compile(
     "attach|blkio_config|cap_add|cap_drop|command|configs|container_name|cpu.*|depends_on|deploy|devices|dns.*"
@@ -112,10 +113,11 @@ def of_new_directories(name: str, paths: Collection[str]) -> set[str]:
 
 
 def problems(project: Project) -> Iterator[str]:
-    """Yield what no permission allows: links out of the project, and reserved labels."""
+    """Yield what no permission allows: links out of the project and out of its site folder, and reserved labels."""
+    limits = [os.path.realpath(folder) for folder in (project.folder, project.site_folder) if folder]
     for path in _workstation_paths(project):
         target = os.path.realpath(path)
-        if within(os.path.normpath(path), str(project.folder)) and not within(target, os.path.realpath(project.folder)):
+        if within(os.path.normpath(path), str(project.folder)) and not any(within(target, limit) for limit in limits):
             yield f"{path} leads out of the project, to {target}; replace the link with a copy, or name its target"
     for section in ("services", "networks", "volumes", "configs", "secrets"):
         for name, entry in project.model[section].items():
@@ -178,11 +180,14 @@ def _workstation_paths(project: Project) -> Iterator[Path]:
 
 
 def _shown(project: Project, path: Path) -> str:
-    """Return a path without links, with the current values of its variables, and with ~ for the home directory."""
+    """Return a path without links, with the current values of its variables, and with ~ for the home directory.
+
+    One in the project's site folder is relative to that, so that its permission holds in each checkout.
+    """
     variable = re.compile(r"\$\{(\w+)[^}]*\}|\$(\w+)")
     text = variable.sub(lambda match: project.variables.get(match[1] or match[2]) or match[0], str(path))
     if path.is_absolute():
-        text = os.path.realpath(path)
+        text = project.site_path(path.resolve()) or os.path.realpath(path)
     return re.sub(f"^{re.escape(str(Path.home()))}(?=/|$)", "~", text)
 
 
@@ -191,6 +196,8 @@ def _is_own(project: Project, path: Path) -> bool:
     real = os.path.realpath(path)
     folder = os.path.realpath(project.folder)
     is_env_file = real == f"{folder}/.env"
+    if project.site_folder and selection.has_own_secrets(project.site_folder, Path(real)):
+        return False
     return within(real, folder) and (is_env_file or not _is_shared_folder(folder))
 
 

@@ -13,6 +13,7 @@ from omega.site import file as site_file
 from rpiomega.site.errors import KeyPath, Problem
 
 TOP = "rpiomega"
+APPS = "apps"  # only `rpiomega deploy` reads this section, so the master's copy of it may be outdated
 # The keys whose values are paths on the workstation. The master gets a copy of each of the NAMED_FILES.
 IDENTITY = "users.identity"
 KNOWN_HOSTS = "users.known_hosts"
@@ -46,12 +47,12 @@ def file_name(path: str) -> str:
 
 
 def shared_settings(mapping: dict[str, Any]) -> dict[str, Any]:
-    """Return the flattened settings without what differs between workstations: SSH's files, and folders."""
+    """Return the flattened settings without what differs between workstations: SSH's files, folders, and APPS."""
     shared = {}
     for key, value in flatten(mapping).items():
         if key.startswith(NAMED_FILES):
             shared[key] = file_name(str(value))
-        elif key not in (IDENTITY, KNOWN_HOSTS):
+        elif key not in (IDENTITY, KNOWN_HOSTS) and not key.startswith(f"{APPS}."):
             shared[key] = value
     return shared
 

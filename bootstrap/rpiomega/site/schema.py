@@ -13,6 +13,7 @@ from omega.core import quorum
 from omega.monitoring import silence
 from omega.network import address_ranges
 from rpiomega.roles import Roles
+from rpiomega.site.apps import ListedApp
 from rpiomega.site.backup import Backup
 from rpiomega.site.board import Network, SiteNode, System, Users
 from rpiomega.site.firewall import Firewall
@@ -21,7 +22,7 @@ from rpiomega.site.maintenance import Cache, JournalSection, Replication, Time, 
 from rpiomega.site.monitoring import Monitoring
 from rpiomega.site.remote import Cloud, Wireguard
 from rpiomega.site.software import B2, Consul, Docker, Formula, Packages, Salt, Sources, Swarm
-from rpiomega.site.values import Name, Section
+from rpiomega.site.values import AppName, Name, Section
 
 __all__ = ["Consul", "Site", "SiteNode"]
 
@@ -53,6 +54,7 @@ class Site(Section, Roles[SiteNode]):
     upgrades: Upgrades = Upgrades()
     time: Time = Time()
     journal: JournalSection = JournalSection()
+    apps: dict[AppName, ListedApp] = Field({}, description="The projects that `rpiomega deploy` deploys, in order.")
     _entries: dict[str, SiteNode] = PrivateAttr({})
 
     def with_instances(self, hosts: Mapping[str, str]) -> Site:

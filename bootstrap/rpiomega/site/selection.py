@@ -6,6 +6,7 @@ named or registered it, never because it is in the current folder.
 
 from __future__ import annotations
 
+import fnmatch
 import json
 import re
 from dataclasses import dataclass, field
@@ -17,6 +18,7 @@ from rpiomega.errors import BadInput
 
 FILE_NAME = "site.sls"
 CHECKOUT_SITE = paths.FORMULA / "pillar" / FILE_NAME  # where masterless Salt reads it; a wheel has none
+FETCHED = "fetched"  # the folder, beside the site file, for the files that it names
 NAME = re.compile(r"[\w-]*")  # any other value of --site is a path
 # The secrets that commands or the documentation put into the current folder, and SSH keys.
 SECRET_FILES = ("rpiomega-kit-*", "kit.txt", "*.age", ".env", "/restored/", "network-config", "id_*", "!id_*.pub")
@@ -116,6 +118,14 @@ def ignore_in_git(folder: Path, patterns: tuple[str, ...] = SECRET_FILES) -> Non
             if text:
                 print(file=stream)
             print("# Secrets of rpiomega", *missing, sep="\n", file=stream)
+
+
+def has_own_secrets(folder: Path, path: Path) -> bool:
+    """Return whether a path is a site's folder, or one of the site's secrets in it, such as the recovery kit."""
+    if not path.is_relative_to(folder):
+        return False
+    patterns = [pattern.strip("/") for pattern in (*SECRET_FILES, FETCHED) if pattern != ".env"]
+    return path == folder or any(fnmatch.fnmatch(path.relative_to(folder).parts[0], pattern) for pattern in patterns)
 
 
 def _absolute(file: Path) -> Path:

@@ -258,3 +258,18 @@ Sha256 = _string(r"[0-9a-f]{64}", "a SHA-256 checksum", "use 64 lowercase hexade
 ResticVersion = _string(
     r"(0\.(1[7-9]|[2-9]\d)|[1-9]\d*\.\d+)\.\d+", "a restic version (0.17.0 or newer)", 'example: "0.19.1"'
 )
+AppName = _string(
+    r"[a-z0-9]([a-z0-9_-]{0,61}[a-z0-9])?", "a project name", "use lowercase letters, digits, and inner - and _"
+)
+ProjectPath = _string(
+    r"(?![/~])(?!(.*/)?\.\.(/|$))[^\0\r\n]+",
+    "a path in the site folder",
+    "write it relative to the site file, without `..`: apps/blog/compose.yaml",
+)
+UserVariable = _string(r"LANG|TZ|USER|P?[UG]ID", "LANG, TZ, USER, UID, GID, PUID or PGID", "put others into .env")
+IngressName = _string(r"|[^\s:]+(:\d{1,5})?", "NAME, NAME:PORT or none", "example: blog:8080")
+AppAddress = _string(rf"|off|({_BYTE}\.){{3}}{_BYTE}", 'an IPv4 address, or "off"', "example: 192.168.1.53")
+# `all` would also cover whatever a later version of the project wants.
+PermissionName = _string(
+    r"(?!all$)[\s\S]+", "the name of one permission", "list those that `rpiomega deploy --dry-run` prints"
+)

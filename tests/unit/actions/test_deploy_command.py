@@ -12,7 +12,7 @@ from fake_node import FakeNode
 from omega.apps.node import url_probe
 from omega.apps.node.images import images
 from omega.apps.node.images.images import Resolution
-from omega.apps.records import in_progress, record_store
+from omega.apps.records import in_progress, record_store, source_store
 from omega.core.urls import Answer
 from omega.swarm.stack import tasks
 from rpiomega.actions.deploy import lock, records
@@ -66,6 +66,8 @@ def run(tmp_path, monkeypatch):
             is_swarm_manager: True,
             list_swarm_services: ServiceList({}, {}),
             images.inspect: {},
+            source_store.read_summary: source_store.SourceSummary(),
+            source_store.save: True,
             in_progress.announce: [],
             images.resolve: {"nginx": Resolution(DIGEST)},
             url_probe.request_all: lambda node, call: dict.fromkeys(call["targets"], Answer(urls_work)),

@@ -38,7 +38,7 @@ class CommonRecord:
     :param created: on the workstation, in seconds since 1970
     :param timeout: seconds to wait for the services
     :param private_values: the values of variables, to redact in results
-    :param source: the path of the project's first file on the workstation
+    :param source: the path of the project's first file on the workstation; relative if it is in the site folder
     :param images: {image as the project names it: the same with its digest}, without those that were built
     :param ingress_option: the last value of `deploy --ingress`
     :param web_port: the port to which `deploy` has given a name

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Collection
 from dataclasses import dataclass, field, replace
 from typing import TypeVar
@@ -12,6 +13,7 @@ from omega.plans import permission_summary
 from omega.plans.cluster import Cluster
 from omega.plans.facts import read_neighbours
 from rpiomega.apps import permissions
+from rpiomega.apps.permissions import OF_WORKSTATION
 from rpiomega.errors import BadInput
 from rpiomega.remote.session import Session
 
@@ -67,8 +69,13 @@ class PermissionRequest:
         return permission_summary.lines(effects, self.cluster.site, node)
 
     def _compare(self, record: DeploymentRecord) -> Comparison:
-        is_same_project = self.previous is not None and self.previous.source == record.source
-        return compare(self.name, self.previous, record, self._neighbours, self.allowed, inherits=is_same_project)
+        previous = self.previous
+        is_same_project = previous is not None and previous.source == record.source
+        if previous and not os.path.isabs(record.source):
+            # A project in the site folder may come from the master. Only its entry can let it read this machine.
+            kept = {key: text for key, text in previous.permissions.items() if not key.startswith(OF_WORKSTATION)}
+            previous = replace(previous, permissions=kept)
+        return compare(self.name, previous, record, self._neighbours, self.allowed, inherits=is_same_project)
 
     def _allows(self, missing: dict[str, str]) -> bool:
         if not missing:

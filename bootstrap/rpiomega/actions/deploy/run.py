@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
@@ -24,7 +23,7 @@ from omega.plans.base import Plan
 from omega.plans.facts import read_stack_images
 from omega.plans.stack import deploy_stack
 from rpiomega.actions.build import Builds, always_pulls
-from rpiomega.actions.deploy import app, lock, pins, records
+from rpiomega.actions.deploy import app, listing, lock, pins, records
 from rpiomega.actions.deploy.app import DeployRequest
 from rpiomega.actions.deploy.cluster import SshCluster
 from rpiomega.actions.deploy.consent import PermissionRequest
@@ -51,8 +50,10 @@ def deploy(session: Session, project: Project, request: DeployRequest) -> None:
     with lock.hold(session, project.name, request.timeout) as deployment_lock:
         deployment = prepare(session, project, request, deployment_lock)
         if deployment:
+            listing.mark_as_changed(session, project.name)
             with _about(project):
                 deployment.run()
+            listing.remember(session, project)
 
 
 def prepare(
@@ -62,6 +63,8 @@ def prepare(
     name = project.name
     recorded = records.read(session)
     previous = recorded.get(name)
+    project = listing.located(session, project)
+    request = listing.with_answers(session, project, request, previous)
     recorded_apps = record_store.only_apps(recorded)
     previous_app = recorded_apps.get(name)
     cluster = SshCluster(session)
@@ -132,7 +135,7 @@ def _new_record(project: Project, request: DeployRequest, previous: DeploymentRe
         timeout=request.timeout,
         private_values=private_values(project),
         ingress_option=previous.ingress_option if previous else "",
-        source=os.path.abspath(project.files[0]),
+        source=project.origin,
         images=previous.images if previous and not request.pull else {},
     )
 

@@ -1,0 +1,73 @@
+"""
+The source files of the last successful `rpiomega deploy` of each app and stack, on the master.
+
+They are among its earlier records: private, in the master's backups, in no pillar, and deleted by `rm --volumes`.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import glob
+import json
+import os
+from dataclasses import asdict, dataclass, field
+from typing import Optional
+
+from omega.apps.records import record_store
+from omega.core import files, schema
+
+MAX_TOTAL = 16 << 20  # bytes, of all projects; the master's archive holds 32 MiB
+_FILES = "sources.json"
+_SUMMARY = "sources-summary.json"
+
+
+@dataclass(frozen=True)
+class SourceSummary:
+    """
+    What a workstation compares its copy of a project with.
+
+    :param digest: of the files and the owner's answers; "" from the start of a deployment until its success
+    :param required: the paths in the site folder without which the project would deploy with something empty
+    """
+
+    digest: str = ""
+    required: list[str] = field(default_factory=list)
+
+
+def save(secrets: str, name: str, text: str, summary: SourceSummary) -> bool:
+    """Replace the source files of a project, which are opaque `text`. Return False if there is no room for them."""
+    path = record_store.history_path(secrets, name, _FILES)
+    others = set(glob.glob(record_store.history_path(secrets, "*", _FILES))) - {path}
+    has_room = sum(map(os.path.getsize, others)) + len(text) <= MAX_TOTAL
+    record_store.create_history(secrets, name)
+    if has_room:
+        files.write(path, text, 0o600, secrets)
+    else:
+        files.remove(path)
+    _write_summary(secrets, name, summary)
+    return has_room
+
+
+def read(secrets: str, name: str) -> Optional[str]:
+    """Return the text that `save` has stored; None if there is none."""
+    return files.read(record_store.history_path(secrets, name, _FILES))
+
+
+def read_summary(secrets: str, name: str) -> SourceSummary:
+    """Return the summary of a project; an empty one if it has none, or a damaged one."""
+    text = files.read(record_store.history_path(secrets, name, _SUMMARY)) or "{}"
+    with contextlib.suppress(ValueError):
+        summary: SourceSummary = schema.decode(SourceSummary, json.loads(text), "summary")
+        return summary
+    return SourceSummary()
+
+
+def clear_digest(secrets: str, name: str) -> None:
+    """Make every copy of a project count as changed. A deployment that fails may still leave its version running."""
+    summary = read_summary(secrets, name)
+    if summary.digest:
+        _write_summary(secrets, name, SourceSummary("", summary.required))
+
+
+def _write_summary(secrets: str, name: str, summary: SourceSummary) -> None:
+    files.write(record_store.history_path(secrets, name, _SUMMARY), json.dumps(asdict(summary)), 0o600, secrets)
