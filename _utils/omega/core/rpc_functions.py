@@ -35,6 +35,7 @@ FUNCTIONS = (
     "omega.apps.node.importing.answers.await_same",
     "omega.apps.node.importing.answers.read",
     "omega.apps.node.importing.arrival.create_volume",
+    "omega.apps.node.importing.arrival.directory_of",
     "omega.apps.node.importing.arrival.install",
     "omega.apps.node.importing.arrival.withdraw",
     "omega.apps.node.importing.originals.resume",

@@ -225,7 +225,8 @@ class Start(Operation):
         for newcomer in self.newcomers:
             if newcomer.upload:
                 newcomer.upload.run(cluster)
-            cluster.call(self.host, originals.set_phase, newcomer.name, originals.HANDED_OVER)
+        names = [newcomer.name for newcomer in self.newcomers]
+        cluster.call(self.host, originals.set_phase, names, originals.HANDED_OVER)
         for newcomer in self.newcomers:
             self._started.append(newcomer.name)
             cluster.call(self.node, release.start_received, newcomer.name)

@@ -32,6 +32,7 @@ SECTIONS = {
     },
     "Run your apps": {
         "deploy": "Deploy a Compose project.",
+        "import": "Bring the Compose projects of a Docker host into the cluster.",
         "update": "Update apps and stacks to newer images.",
         "history": "List the versions of an app.",
         "rollback": "Return an app to an earlier version.",
@@ -84,6 +85,7 @@ SECTIONS = {
 LOCATIONS = {
     "up": "rpiomega.commands.apply:up",
     **{name: f"rpiomega.commands.services:{name}" for name in ("ps", "logs", "run", "restart", "stop", "start", "ssh")},
+    "import": "rpiomega.commands.importing:import_projects",
     "try": "rpiomega.commands.trial:try_app",
     "exec": "rpiomega.commands.services:execute",
     **{name: f"rpiomega.commands.deploy:{name}" for name in ("update", "history", "rollback", "move", "rm")},

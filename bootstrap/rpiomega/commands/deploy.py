@@ -15,6 +15,7 @@ from rpiomega.actions.deploy import lifecycle, run
 from rpiomega.actions.deploy.app import DeployRequest
 from rpiomega.apps import compose
 from rpiomega.commands import options
+from rpiomega.remote.report import aligned
 from rpiomega.remote.session import Session
 
 _no_backup = click.option("--no-backup", is_flag=True, help="Do not save the data first.")
@@ -136,7 +137,7 @@ def history(session: Session, app: str) -> None:
         data = rfc3339.local(version.data_time) if version.data_time else "-"
         images = ", ".join(sorted(set(version.releases.values())))
         rows.append((str(version.number), rfc3339.local(version.time), version.origin, result, data, images))
-    session.say(*options.aligned(rows))
+    session.say(*aligned(rows))
     if kept := [version for version in versions if version.kept_data]:
         hint = "see `rpiomega help updates checkpoints`"
         session.say(f"what version {kept[-1].number} wrote is kept in {kept[-1].kept_data}: {hint}")

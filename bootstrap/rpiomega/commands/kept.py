@@ -9,6 +9,7 @@ import click
 from omega.core import rfc3339
 from rpiomega.actions import kept as action
 from rpiomega.commands import options
+from rpiomega.remote.report import aligned
 from rpiomega.remote.session import Session
 
 
@@ -38,7 +39,7 @@ def list_kept(session: Session, app: str) -> None:
         expires = rfc3339.local(item.expires) if item.expires else "-"
         rows.append((item.app, item.name, item.node, rfc3339.local(item.time), expires, item.contents, item.path))
     if found:
-        session.say(*options.aligned(rows))
+        session.say(*aligned(rows))
     else:
         session.say("no kept data")
 

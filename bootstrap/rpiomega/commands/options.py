@@ -18,7 +18,7 @@ import resource
 import shlex
 import signal
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -223,12 +223,6 @@ disk = click.option(
     callback=parse_disk,
     help="Where the backup disk is mounted now: on a board, or on this machine. Default: as in the site file or kit.",
 )
-
-
-def aligned(lines: Sequence[Sequence[str]]) -> list[str]:
-    """Return cells as a table. Unlike rich, it never breaks a name or URL to fit a narrow terminal."""
-    widths = [max(map(len, column)) for column in zip(*lines)]
-    return ["  ".join(cell.ljust(width) for cell, width in zip(line, widths)).rstrip() for line in lines]
 
 
 def print_json(result: object) -> None:

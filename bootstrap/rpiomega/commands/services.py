@@ -16,6 +16,7 @@ from rpiomega.actions.deploy import lifecycle
 from rpiomega.commands import options
 from rpiomega.errors import BadInput
 from rpiomega.remote import report
+from rpiomega.remote.report import aligned
 from rpiomega.remote.session import Session
 
 WAIT = 5  # seconds to wait for SSH
@@ -60,7 +61,7 @@ def _table(rows: list[dict[str, Any]]) -> list[str]:
             [status[:MAX_ERROR]],
             fillvalue="",
         )
-    return options.aligned(lines)
+    return aligned(lines)
 
 
 def _url_cells(row: dict[str, Any]) -> list[str]:

@@ -51,3 +51,9 @@ def escaped(text: str) -> str:
     if text.isprintable():
         return text
     return "".join(char if char.isprintable() or char == "\t" else ascii(char)[1:-1] for char in text)
+
+
+def aligned(lines: Sequence[Sequence[str]]) -> list[str]:
+    """Return cells as a table. Unlike rich, it never breaks a name or URL to fit a narrow terminal."""
+    widths = [max(map(len, column)) for column in zip(*lines)]
+    return ["  ".join(cell.ljust(width) for cell, width in zip(line, widths)).rstrip() for line in lines]

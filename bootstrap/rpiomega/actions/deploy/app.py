@@ -90,7 +90,8 @@ class DeployRequest:
 class AppDeployment:
     """One `rpiomega deploy` of an app. `previous`: its record."""
 
-    facts: DeployFacts  # after `prepare`
+    facts: DeployFacts  # like `name_plan`, after `prepare`
+    name_plan: NamePlan
 
     def __init__(
         self,
@@ -154,7 +155,7 @@ class AppDeployment:
             return False
         if not report.problems and not PendingUpload(self.converted, report).confirm(self.session, node):
             return False
-        cluster.say(*self._notes(node, report))
+        cluster.say(*self._notes(node, report, bool(original)))
         if original:
             compose.refuse(self.project, [f"{node}: {problem}" for problem in report.problems])
             self.version = replace(self.version, uses=original.uses | ownership.labelled_uses(self.version))
@@ -180,6 +181,7 @@ class AppDeployment:
         if name_plan.candidates:
             facts = replace(facts, name_search=PortSearch(name_plan, self._with_routes, self.session.yes))
         self.facts = facts
+        self.name_plan = name_plan
         return True
 
     def run(self) -> None:
@@ -187,6 +189,18 @@ class AppDeployment:
         if self.cluster.execute(plan_deploy(self.facts)):
             self.builds.collect()
         self.cluster.say(*self._describe_updates(self.facts.record))
+
+    def run_imported(self) -> None:
+        """Like `run`, for an app that an import has started. Nothing is undone, and its new names need not work."""
+        plan = plan_deploy(self.facts)
+        for operation in (*plan.operations, *plan.follow_up):
+            try:
+                operation.run(self.cluster)
+            except Refused as error:
+                if error.kind != "rejected":
+                    raise
+                self.cluster.warn(f"warning: {error}")
+        self.builds.collect()
 
     def _address_problems(self, node: str) -> Iterator[str]:
         """Yield why a node cannot hold the app's address, if that is new."""
@@ -292,10 +306,12 @@ class AppDeployment:
         version = replace(version, forwards=routes.forwards)
         return replace(record, version=version, routes=AppRoutes(routes.labels, routes.extension))
 
-    def _notes(self, node: str, report: NodeReport) -> Iterator[str]:
+    def _notes(self, node: str, report: NodeReport, is_import: bool) -> Iterator[str]:
         sources = self.converted.sources
         for note in self.project.notes:
             yield f"note: {note}"
+        if is_import:  # its table says where the data comes from
+            return
         for path in report.new_paths:
             yield f"note: {path} does not exist on {node}, and starts as an empty directory"
         for volume, original in report.adopted.items():

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import time
+from urllib.parse import quote
 
 from omega.apps.node import data_phases, release
 from omega.apps.node.checkpoints import store
@@ -18,7 +19,13 @@ from omega.core import files
 
 def create_volume(name: str) -> AbsolutePath:
     """Create a volume unless it exists, and return its directory."""
-    return os.path.realpath(engine("POST", "/volumes/create", {"Name": name})["Mountpoint"])
+    engine("POST", "/volumes/create", {"Name": name})
+    return directory_of(name)
+
+
+def directory_of(name: str) -> AbsolutePath:
+    """Return the directory of an existing volume, without links."""
+    return os.path.realpath(engine("GET", f"/volumes/{quote(name)}")["Mountpoint"])
 
 
 def staging_of_file(place: str) -> str:

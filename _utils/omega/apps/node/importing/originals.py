@@ -99,13 +99,17 @@ def _new_record(
     return Handover(STOPPED, node, answers or earlier.answers, sorted(running.union(earlier.running)), policies)
 
 
-def set_phase(project: str, phase: str) -> None:
-    """Record how far an import has come. Raise Failure if somebody has started the project meanwhile."""
-    record = read(project)
-    if not record or any(map(is_active, containers_of(project))):
-        cause = f"something has started the original of {project} again"
-        raise Failure(cause, "disable that timer, service or updater, and run the same command again")
-    _write(project, replace(record, phase=phase))
+def set_phase(projects: list[str], phase: str) -> None:
+    """Record how far an import has come. Raise Failure if somebody has started one of its projects meanwhile."""
+    records = {}
+    for project in projects:
+        record = read(project)
+        if not record or any(map(is_active, containers_of(project))):
+            cause = f"something has started the original of {project} again"
+            raise Failure(cause, "disable that timer, service or updater, and run the same command again")
+        records[project] = record
+    for project, record in records.items():
+        _write(project, replace(record, phase=phase))
 
 
 def resume(projects: list[str]) -> None:

@@ -10,15 +10,16 @@ from dataclasses import dataclass, field
 from typing import Annotated, Any, Optional
 from urllib.parse import quote
 
-from omega.apps.naming import APP_LABEL, PROJECT_LABEL, SERVICE_LABEL
+from omega.apps.naming import APP_LABEL, KEPT_ON_DISK, PROJECT_LABEL, SERVICE_LABEL
 from omega.apps.node import runtime, storage
 from omega.apps.node.importing import originals
 from omega.apps.node.importing.originals import Handover
 from omega.apps.node.runtime import engine
 from omega.apps.node.transfer import directory
+from omega.apps.trees import Tree
 from omega.core import files, image_names, mounts
 from omega.core.schema import Matches, Name
-from omega.core.service_data import NETWORK_FILE_SYSTEMS, bound_folder, has_content, within
+from omega.core.service_data import NETWORK_FILE_SYSTEMS, bound_folder, within
 
 # Without `..`, so that the workstation can put it below a folder of its own.
 AbsolutePath = Annotated[str, Matches(r"/|(/(?!\.\.?(/|$))[^/\x00]+)+")]
@@ -260,8 +261,8 @@ def _describe(path: str, exact: bool) -> PathFacts:
     elif os.path.isdir(real):
         kind = "directory"
         size = directory.read_state(real).size if exact and not is_share else storage.measure([real])[real]
-    free = files.free_bytes(real)
-    return PathFacts(real, kind, has_content(real), is_share, size, free, disk or "/")
+    has_content = Tree(real, [KEPT_ON_DISK, "lost+found"]).has_files()
+    return PathFacts(real, kind, has_content, is_share, size, files.free_bytes(real), disk or "/")
 
 
 def list_files(root: str, excluded: list[str], limit: int) -> dict[AbsolutePath, int]:

@@ -1,0 +1,214 @@
+"""Checks what a node has of the paths, volumes and networks of a group of projects, and lists what to copy there."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+
+from omega.apps import naming
+from omega.apps.node.checkpoints import proposals, store
+from omega.apps.node.checkpoints.model import INCOMING
+from omega.apps.node.importing import arrival, survey
+from omega.apps.node.transfer import rsync
+from omega.apps.trees import Tree, covered, outermost
+from omega.apps.version import AppVersion
+from omega.core import units
+from omega.core.errors import Refused
+from omega.core.service_data import within
+from omega.plans.cluster import Cluster
+from omega.plans.importing import Newcomer, Transfer
+from rpiomega.actions.importing.candidate import Candidate, OldHost
+from rpiomega.actions.importing.data import COPIED, EXTERNAL, FOUND, HOST_PATH, IN_FOLDER, STAYS, DataPath
+from rpiomega.apps.locations import mounts_of
+
+VOLUMES = "/var/lib/docker/volumes"  # only to find the free space for new volumes
+
+
+class Destination:
+    """A node as the new home of some projects. Creating it sets the `fate` of their data. Raises Failure."""
+
+    def __init__(self, cluster: Cluster, host: OldHost, node: str, group: Sequence[Candidate]) -> None:
+        self._cluster = cluster
+        self._host = host
+        self._node = node
+        self._group = [candidate for candidate in group if not candidate.is_resumed]
+        self._is_in_place = host.is_node and host.name == node
+        self._survey = host.survey if self._is_in_place else cluster.query(node, survey.read)
+        paths = [naming.folder_of(candidate.name) for candidate in self._group]
+        if not self._is_in_place:
+            paths += [VOLUMES, *(_path_of(item) for item in self._data() if item.place == HOST_PATH)]
+        self._paths = cluster.query(node, survey.describe, paths, False)
+        self._former = {
+            item.name: cluster.query(node, proposals.for_departure, item.name).trees for item in self._group
+        }
+        self._copied: list[str] = []  # the host paths and volumes that an earlier `newcomer` brings
+        self._problems: list[str] = []
+        for item in self._data():
+            item.fate = self._choose_fate(item)
+
+    def _data(self) -> list[DataPath]:
+        return [item for candidate in self._group for item in candidate.data]
+
+    def _choose_fate(self, item: DataPath) -> str:
+        if item.place == IN_FOLDER:
+            return COPIED
+        if self._is_in_place:
+            return STAYS
+        if item.place == EXTERNAL:
+            return self._fate_of_volume(item)
+        there = self._paths[_path_of(item)]
+        if item.facts.is_share or there.is_share or item.facts.kind not in ("file", "directory"):
+            if not there.has_content and not there.is_share and item.facts.kind:
+                self._problems.append(f"{item.label} is a share or a socket; provide it on {self._node} first")
+            return FOUND
+        if not there.has_content or self._is_leftover(there.real):
+            return COPIED
+        is_written = any(other.is_writable and other.origin == item.origin for other in self._data())
+        if is_written and not self._is_used_by_an_app(_path_of(item)):
+            self._problems.append(f"{self._node} already has other data in {item.label}; rename or remove that first")
+        return FOUND
+
+    def _fate_of_volume(self, item: DataPath) -> str:
+        if not item.is_plain_volume:
+            if self._is_external(item) and item.volume not in self._survey.volumes:
+                self._problems.append(f"{item.label} has a driver or options; create it on {self._node} first")
+            return FOUND
+        if item.volume not in self._survey.volumes:
+            return COPIED
+        directory = self._cluster.query(self._node, arrival.directory_of, item.volume)
+        if self._cluster.query(self._node, survey.describe, [directory], False)[directory].has_content:
+            self._problems.append(f"{self._node} already has a {item.label} with other data; remove that first")
+        return COPIED
+
+    def _is_external(self, item: DataPath) -> bool:
+        """Whether no project of the group defines a volume, so that Compose would not create it."""
+        definitions = [
+            volume for owner in self._group if owner.project for volume in owner.project.model["volumes"].values()
+        ]
+        return all(volume.get("external") for volume in definitions if volume["name"] == item.volume)
+
+    def _is_leftover(self, path: str) -> bool:
+        return any(covered(path, trees) for trees in self._former.values())
+
+    def _is_used_by_an_app(self, path: str) -> bool:
+        """An earlier import may have brought a shared path, whose copy on the node then counts."""
+        records = self._cluster.read_app_records().values()
+        return any(record.node == self._node and path in record.version.paths() for record in records)
+
+    def problems(self) -> list[str]:
+        """Return why the group cannot come to this node, each with a hint."""
+        return list(dict.fromkeys([*self._problems, *self._network_problems(), *self._space_problems()]))
+
+    def notes(self, candidate: Candidate) -> Iterator[str]:
+        """Yield what a project's owner must know about the data that the node has already."""
+        if candidate.is_resumed:
+            return
+        if self._paths[naming.folder_of(candidate.name)].has_content:
+            yield f"{self._node} has earlier data of {candidate.name}, which is set aside: see `rpiomega kept ls`"
+        for item in candidate.data:
+            if item.fate == FOUND and item.place == HOST_PATH and not item.facts.is_share:
+                yield f"{self._node} has its own {item.label}, which is not compared with the original"
+
+    def _network_problems(self) -> Iterator[str]:
+        """A node creates a missing external network as a plain bridge, which has other addresses."""
+        projects = [candidate.project for candidate in self._group if candidate.project]
+        networks = [(project, key, item) for project in projects for key, item in project.model["networks"].items()]
+        defined = {network["name"] for _, _, network in networks if not network.get("external")}
+        for project, key, network in networks:
+            name = network["name"]
+            if name in defined or name in self._survey.networks:
+                continue
+            settings = [service.get("networks", {}).get(key) or {} for service in project.services.values()]
+            has_addresses = any("ipv4_address" in entry or "ipv6_address" in entry for entry in settings)
+            if has_addresses or self._host.survey.networks.get(name, "bridge") != "bridge":
+                yield f"the network {name} has a driver or a subnet of its own; create it on {self._node} first"
+
+    def _space_problems(self) -> Iterator[str]:
+        needed = Counter[str]()
+        free = {}
+        counted: list[str] = []
+        for candidate in self._group:
+            for item in sorted(candidate.data, key=lambda item: item.origin):
+                if item.fate == COPIED and not any(within(item.origin, outer) for outer in counted):
+                    counted.append(item.origin)
+                    places = {IN_FOLDER: naming.folder_of(candidate.name), HOST_PATH: _path_of(item), EXTERNAL: VOLUMES}
+                    there = self._paths[places[item.place]]
+                    needed[there.disk] += item.facts.size
+                    free[there.disk] = there.free
+        needed.subtract(self._staged())
+        for disk, size in free.items():
+            if size < needed[disk] + rsync.RESERVE:
+                cause = f"{self._node} has {units.size(size)} free in {disk}, but {units.size(needed[disk])} are needed"
+                yield f"{cause}; see `rpiomega help import large-data`"
+
+    def _staged(self) -> Counter[str]:
+        """Return {disk: the bytes that an interrupted import has copied to it}."""
+        staged = Counter[str]()
+        for candidate in self._group:
+            checkpoints = self._cluster.query(self._node, store.read_all, candidate.name)
+            folders = {path for item in checkpoints if item.reason == INCOMING for path in item.folders.values()}
+            if folders:
+                for facts in self._cluster.call(self._node, survey.describe, sorted(folders), True).values():
+                    staged[facts.disk] += facts.size
+        return staged
+
+    def newcomer(self, candidate: Candidate, version: AppVersion) -> Newcomer:
+        """Return what to copy for a project, besides what those before it bring. Creates its external volumes."""
+        folder = naming.folder_of(candidate.name)
+        real_folder = self._paths[folder].real
+        transfers = []
+        trees = [Tree(real_folder)]
+        for item in candidate.data:
+            if item.place == IN_FOLDER:
+                for path in _paths_in_folder(item, version):
+                    place = real_folder + path.removeprefix(folder)
+                    transfers.append(Transfer(item.origin, place, item.is_file, may_change=item.is_writable))
+            elif item.fate == COPIED and (place := self._new_place(item)):
+                transfers.append(Transfer(item.origin, place, item.is_file))
+                trees.append(Tree(place).without([f"{place}/{naming.KEPT_ON_DISK}", f"{place}/lost+found"]))
+        leftovers = [tree for tree in trees if tree.path == real_folder or self._is_leftover(tree.path)]
+        handover = candidate.original.handover
+        return Newcomer(
+            version, without_nested(transfers), trees, leftovers, answers=handover.answers if handover else []
+        )
+
+    def _new_place(self, item: DataPath) -> str:
+        """Return the node's directory for a host path or an external volume; "" if another transfer has it."""
+        if item.place == EXTERNAL:
+            place = self._cluster.call(self._node, arrival.create_volume, item.volume)
+        else:
+            place = self._paths[_path_of(item)].real
+            copied = [other for other in self._data() if other.place == HOST_PATH and other.fate == COPIED]
+            if place not in outermost(self._paths[_path_of(other)].real for other in copied):
+                return ""
+        if place in self._copied:
+            return ""
+        self._copied.append(place)
+        return place
+
+
+def _path_of(item: DataPath) -> str:
+    return item.node_path or item.origin
+
+
+def _paths_in_folder(item: DataPath, version: AppVersion) -> set[str]:
+    """Return where a version mounts some data from. Raise Refused if a service would not get it."""
+    folder = naming.folder_of(version.name)
+    paths = set()
+    for service, target in item.users:
+        path = {mount.target: mount.source for mount in mounts_of(version, service)}.get(target, "")
+        if not within(path, folder):
+            hint = f"add a volume for {target} to its Compose file"
+            raise Refused("no_mount", f"service {service} of {version.name} would not get {item.label}", hint)
+        paths.add(path)
+    return paths
+
+
+def without_nested(transfers: Sequence[Transfer]) -> list[Transfer]:
+    """Return the transfers that are not a part of another one. That one may then change."""
+    result = []
+    for place in outermost(transfer.place for transfer in transfers):
+        outer = next(transfer for transfer in transfers if transfer.place == place)
+        may_change = any(transfer.may_change for transfer in transfers if within(transfer.place, place))
+        result.append(Transfer(outer.origin, place, outer.is_file, may_change))
+    return result

@@ -1,0 +1,338 @@
+"""Finds out what an import would do with each project. It changes neither the old host, the cluster nor the site."""
+
+from __future__ import annotations
+
+import contextlib
+from collections import Counter
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+
+from omega.apps import groups, naming, ownership, permissions
+from omega.apps.node import control
+from omega.apps.node.checkpoints import libraries
+from omega.apps.node.images import images
+from omega.apps.node.importing import originals, survey
+from omega.apps.node.importing.survey import Container, Original
+from omega.apps.permissions import Footprint
+from omega.apps.version import AppVersion
+from omega.core import image_names
+from omega.core.errors import Failure
+from omega.core.service_data import within
+from omega.plans.facts import manager_logins
+from rpiomega.actions.deploy import listing, records, run
+from rpiomega.actions.deploy.app import AppDeployment, DeployRequest, ImportedFrom
+from rpiomega.actions.deploy.cluster import SshCluster
+from rpiomega.actions.deploy.lock import DeploymentLock
+from rpiomega.actions.importing import data, fetch, override
+from rpiomega.actions.importing.candidate import Candidate, OldHost
+from rpiomega.actions.importing.destination import Destination
+from rpiomega.apps import names
+from rpiomega.apps.app import convert
+from rpiomega.apps.compose import Project
+from rpiomega.errors import BadInput, Refused
+from rpiomega.remote.session import Session
+
+Group = list[Candidate]
+
+
+@dataclass(frozen=True)
+class ImportRequest:
+    """The arguments of `rpiomega import`. `host`: [USER@]HOST, or a node. `timeout`: seconds."""
+
+    host: str
+    projects: tuple[str, ...] = ()
+    node: str = ""
+    allow: tuple[str, ...] = ()
+    with_registry_auth: bool = False
+    timeout: int = 300
+
+
+@dataclass
+class _Silent(Session):
+    """A dry run, whose output is kept in `lines`."""
+
+    lines: list[str] = field(default_factory=list)
+
+    def say(self, *lines: str) -> None:
+        self.lines += lines
+
+    def warn(self, *lines: str) -> None:
+        self.lines += lines
+
+
+class Examination:
+    """Examines the projects of a host, in a private copy of their files below `scratch`. Raises Failure."""
+
+    def __init__(self, cluster: SshCluster, host: OldHost, request: ImportRequest, scratch: Path) -> None:
+        self.cluster = cluster
+        self.host = host
+        self.request = request
+        self._site_folder = scratch.resolve() / "site"
+        self._mirror = fetch.Mirror(cluster, host.name, scratch.resolve() / "host")
+        self._deployed = cluster.read_records()
+        self._load = Counter(map(cluster.placement.holder, cluster.placement.apps))  # apps on each node
+        self.is_in_place = host.is_node and request.node in ("", host.name)
+
+    def find_groups(self) -> list[Group]:
+        """Return the projects to import, in the order of their import. Those of a group change over together."""
+        pending = [original for original in self.host.survey.projects if not self.is_imported(original)]
+        wanted = self.request.projects or [item.name for item in pending if _is_in_use(item)]
+        # Elsewhere, a project that was not named comes along with those that need it.
+        relevant = [item for item in pending if item.name in wanted or _is_in_use(item)]
+        candidates = [self._read(original) for original in relevant]
+        for candidate in candidates:
+            with _noting_problems(candidate):
+                self._write(candidate)
+
+        found = [group for group in self._partition(candidates) if any(item.name in wanted for item in group)]
+        found.sort(key=lambda group: any(candidate.is_proxy for candidate in group))
+        for group in found:
+            self._place(group)
+        self._add_shared_findings([candidate for group in found for candidate in group if not candidate.problems])
+        return found
+
+    def is_imported(self, original: Original) -> bool:
+        """Return whether an earlier import has finished, and its app still exists."""
+        is_finished = original.handover is not None and original.handover.phase == originals.FINISHED
+        return is_finished and original.name in self._deployed
+
+    # -- each project --------------------------------------------------------------------------------------
+
+    def _read(self, original: Original) -> Candidate:
+        candidate = Candidate(original, is_resumed=self._is_handed_over(original))
+        with _noting_problems(candidate):
+            records.require_own(self.cluster.session, original.name)
+            if original.name in self._deployed and not candidate.is_resumed:
+                hint = f"remove that with `rpiomega rm {original.name}`, which keeps its data, or rename the project"
+                raise BadInput(f"the cluster already has an app or a stack {original.name}", hint)
+            others = [other for other in self.host.survey.projects if other is not original]
+            candidate.files, project = fetch.fetch_project(self._mirror, original, others)
+            candidate.problems += override.problems(original, project)
+            candidate.notes += override.differences(original, project)
+            self._read_data(candidate, candidate.files, project)
+            candidate.project = project
+        return candidate
+
+    def _is_handed_over(self, original: Original) -> bool:
+        handover = original.handover
+        if not handover or handover.phase != originals.HANDED_OVER or original.is_active:
+            return False
+        if handover.node not in self.cluster.site.addresses:
+            return False
+        return self.cluster.query(handover.node, control.read_state, original.name) is not None
+
+    def _read_data(self, candidate: Candidate, files: fetch.ProjectFiles, project: Project) -> None:
+        original = candidate.original
+        candidate.data = data.collect(original, project)
+        local = [item for item in candidate.data if item.origin]
+        may_be_copied = [item for item in local if item.is_plain_volume or within(item.origin, original.folder)]
+        exact = [item.origin for item in (may_be_copied if self.is_in_place else local)]
+        facts = self.cluster.call(self.host.name, survey.describe, exact, True)
+        others = [item.origin for item in local if item.origin not in exact]
+        facts |= self.cluster.query(self.host.name, survey.describe, others, False)
+        for item in local:
+            item.facts = facts[item.origin]
+        foreign = [mount for container in self._containers_except([original.name]) for mount in container.mounts]
+        data.choose_places(candidate.data, original, project, foreign, self.is_in_place)
+
+        override.complete(candidate, files, project)
+        written = [item.origin for item in local if item.is_writable and not item.is_file]
+        for item in local:
+            is_data = any(within(item.origin, directory) for directory in written)
+            if item.place == data.IN_FOLDER and not item.volume and not is_data and item.origin not in files.places:
+                fetch.fetch_mounted(files, item.origin, item.is_writable, written)
+        fetch.fetch_contexts(files, project, [item.origin for item in local if item.is_writable])
+
+    def _containers_except(self, projects: Collection[str]) -> list[Container]:
+        others = [item for item in self.host.survey.projects if item.name not in projects]
+        return [*self.host.survey.loose, *(container for item in others for container in item.containers)]
+
+    def _write(self, candidate: Candidate) -> None:
+        """Put a project into the private site folder, and read it from there."""
+        if candidate.problems or not candidate.files:
+            return
+        candidate.problems += candidate.files.conflicts(listing.site_folder(self.cluster.session))
+        candidate.problems += candidate.files.conflicts(self._site_folder)
+        candidate.files.write(self._site_folder, candidate.override)
+        candidate.load(self._site_folder)
+        if candidate.override:
+            candidate.notes.append(f"{candidate.files.override_path} records what its own files would change here")
+
+    # -- groups and their nodes ----------------------------------------------------------------------------
+
+    def _partition(self, candidates: Sequence[Candidate]) -> Iterator[Group]:
+        by_name = {candidate.name: candidate for candidate in candidates}
+        versions = [convert(candidate.project).version for candidate in candidates if candidate.project]
+        yield from ([candidate] for candidate in candidates if not candidate.project)
+        for members in groups.partition(versions):
+            group = [by_name[version.name] for version in members]
+            if self.is_in_place and not any(map(_joins_a_container, members)):
+                yield from ([candidate] for candidate in group)  # their networks and paths stay shared meanwhile
+            else:
+                yield group
+
+    def _place(self, group: Group) -> None:
+        """Choose the node of a group: the first one on which nothing speaks against it."""
+        problems: dict[str, list[str]] = {}
+        if not any(candidate.problems for candidate in group):
+            for node in self._nodes_for(group):
+                trial = [replace(candidate, node=node, notes=list(candidate.notes), problems=[]) for candidate in group]
+                self._preview(trial, node)
+                if not any(candidate.problems for candidate in trial):
+                    group[:] = trial
+                    self._load[node] += len(group)
+                    return
+                problems = problems or {candidate.name: candidate.problems for candidate in trial}
+        for candidate in group:
+            candidate.problems += problems.get(candidate.name, [])
+        blocked = ", ".join(candidate.name for candidate in group if candidate.problems)
+        for candidate in group:
+            if not candidate.problems:
+                candidate.problems.append(f"it belongs together with {blocked}")
+
+    def _nodes_for(self, group: Group) -> list[str]:
+        for candidate in group:
+            if candidate.is_resumed and candidate.original.handover:
+                return [candidate.original.handover.node]
+        if self.request.node or self.is_in_place:
+            return [self.request.node or self.host.name]
+        site = self.cluster.site
+        home = [node for node in site.addresses if node not in site.remote]
+        available = [node for node in home if self.cluster.placement.node_id(node)] or home
+        # The node of an interrupted import has most of the data.
+        earlier = [item.original.handover.node for item in group if item.original.handover]
+        return sorted(available, key=lambda node: (node not in earlier, self._load[node]))
+
+    def _preview(self, group: Group, node: str) -> None:
+        with _noting_problems(group[0]):
+            destination = Destination(self.cluster, self.host, node, group)
+            group[0].problems += destination.problems()
+            for candidate in group:
+                candidate.notes += destination.notes(candidate)
+                with _noting_problems(candidate):
+                    self._preview_deployment(candidate)
+        if len(group) > 1:
+            for candidate in group:
+                others = ", ".join(other.name for other in group if other is not candidate)
+                candidate.notes.append(f"it changes over together with {others}")
+
+    def _preview_deployment(self, candidate: Candidate) -> None:
+        session = self.cluster.session
+        silent = _Silent(self._site_folder / session.site_file.name, wait=session.wait, dry_run=True)
+        vars(silent).update(site=session.site, pool=session.pool, log_folder=session.log_folder)
+        deployment = self.prepare(silent, candidate, DeploymentLock(candidate.name))
+        candidate.record = deployment.facts.record
+        plan = deployment.name_plan
+        candidate.names = sorted({*names.own_names(plan.project, session.site.ingress.domain), plan.name} - {""})
+        for line in silent.lines:
+            if line.startswith(("note: ", "warning: ", "without --dry-run")):
+                candidate.notes.append(line.removeprefix("note: "))
+        candidate.notes += [f"service {name} is built again from its Dockerfile" for name in deployment.builds.specs]
+        candidate.notes += self._notes_on_the_move(candidate)
+
+    def _notes_on_the_move(self, candidate: Candidate) -> Iterator[str]:
+        if self.is_in_place:
+            return
+        host = self.host
+        containers = candidate.original.containers
+        if ports := sorted({port for container in containers for port in container.ports}):
+            address = self.cluster.site.addresses[candidate.node]
+            yield f"its ports move from {host.name} to {address}: {', '.join(ports)}"
+        for container in containers:
+            for key, value in container.environment.items():
+                if host.address and host.address in value:
+                    yield f"service {container.service}: {key} still names {host.address}"
+
+    def _add_shared_findings(self, candidates: Sequence[Candidate]) -> None:
+        """Add what the dry runs cannot know, because they see only the apps that are deployed."""
+        footprints = [Footprint.of(candidate.name, candidate.record) for candidate in candidates]
+        left_behind = [item for item in self._containers_except([item.name for item in candidates]) if item.is_active]
+        for candidate in candidates:
+            assert candidate.record
+            others = [footprint for footprint in footprints if footprint.name != candidate.name]
+            shared = permissions.compare(candidate.name, None, candidate.record, others).wanted
+            candidate.permissions = candidate.record.permissions | shared
+            candidate.notes += data.other_users(candidate.data, left_behind)
+
+    # -- the deployment ------------------------------------------------------------------------------------
+
+    def prepare(self, session: Session, candidate: Candidate, lock: DeploymentLock) -> AppDeployment:
+        """Return `run.prepare` for a candidate's `project`, with the images of its original. It asks nothing."""
+        assert candidate.project
+        project = _without_pull_policies(candidate.project)
+        pins, must_build = self._choose_images(candidate, project)
+        request = DeployRequest(
+            kind=run.APP,
+            node=candidate.node,
+            build=must_build,
+            with_registry_auth=self.request.with_registry_auth,
+            timeout=self.request.timeout,
+            allow=(permissions.ALL,),
+            original=ImportedFrom(pins, self._guess_uses(project), self.host.is_node),
+        )
+        deployment = run.prepare(session, project, request, lock)
+        assert isinstance(deployment, AppDeployment)
+        if deployment.facts.report.adopted:
+            volume = min(deployment.facts.report.adopted)
+            raise Refused("other_data", f"{candidate.node} has a volume {volume} with other data", "remove it first")
+        return deployment
+
+    def _choose_images(self, candidate: Candidate, project: Project) -> tuple[dict[str, str], bool]:
+        """Return the pins of the images that run, and whether one has to be built instead. Raise Refused."""
+        pins = {}
+        for container in candidate.original.containers:
+            if image := project.services.get(container.service, {}).get("image"):
+                pins[image] = f"{image}@{container.digest}" if container.digest and "@" not in image else image
+        keys = set(map(image_names.login_key, pins)) if self.request.with_registry_auth else set()
+        logins = manager_logins(self.cluster, keys)
+        available = self.cluster.query(candidate.node, images.inspect, list(pins.values()), logins)
+        # Without a digest, a registry's image of that name would be another one.
+        missing = {image for image, pin in pins.items() if pin not in available or not ("@" in pin or self.is_in_place)}
+        built = {service.get("image") for service in project.services.values() if "build" in service}
+        for image in sorted(missing - built):
+            hint = "push it to a registry, and pull it from there; for a private one, see `rpiomega help import images`"
+            raise Refused("no_image", f"{candidate.node} cannot pull the {image} that runs on {self.host.name}", hint)
+        return {image: pin for image, pin in pins.items() if image not in missing}, bool(missing)
+
+    def _guess_uses(self, project: Project) -> dict[str, str]:
+        """Return `AppVersion.uses` for the host paths, from their content on the old host."""
+        version = convert(project).version
+        paths = [path for path in version.data_paths() if not within(path, naming.folder_of(version.name))]
+        guesses = self.cluster.query(self.host.name, libraries.suggest, version.without_settings(), paths)
+        return {path: ownership.LIBRARY if guesses.get(path) else ownership.OWN for path in paths}
+
+
+def _is_in_use(original: Original) -> bool:
+    """Whether a project runs, or an import that has not finished has stopped it."""
+    return original.is_active or (original.handover is not None and original.handover.phase != originals.FINISHED)
+
+
+def _joins_a_container(version: AppVersion) -> bool:
+    services = version.services.values()
+    references = [service.get("network_mode", "") for service in services]
+    references += [entry for service in services for entry in service.get("volumes_from", [])]
+    return any(reference.startswith("container:") for reference in references)
+
+
+def _without_pull_policies(project: Project) -> Project:
+    """`pull_policy: always` would replace the images that run."""
+    services = {}
+    for name, service in project.services.items():
+        is_kept = service.get("pull_policy") in ("never", "build")
+        services[name] = {key: value for key, value in service.items() if key != "pull_policy" or is_kept}
+    return replace(project, model={**project.model, "services": services})
+
+
+@contextlib.contextmanager
+def _noting_problems(candidate: Candidate) -> Iterator[None]:
+    """Add a refusal of the block to a candidate's problems. A lost connection ends the command instead."""
+    try:
+        yield
+    except (BadInput, Refused) as error:
+        candidate.problems += _describe(error)
+
+
+def _describe(error: Failure) -> list[str]:
+    notes = [note.strip() for note in getattr(error, "__notes__", [])]
+    return notes or ["; ".join(filter(None, [error.message, error.hint]))]

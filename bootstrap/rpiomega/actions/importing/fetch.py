@@ -1,0 +1,241 @@
+"""Copies the files that describe a project from its host, and puts them into a site folder. The host is untrusted."""
+
+from __future__ import annotations
+
+import base64
+import os
+import posixpath
+from collections.abc import Collection, Iterable, Iterator
+from dataclasses import dataclass, field
+from pathlib import Path, PurePosixPath
+from typing import Any
+
+import yaml
+
+from omega.apps.node.importing import survey
+from omega.apps.node.importing.survey import Original
+from omega.core import compose_file, files, units
+from omega.core.service_data import within
+from omega.plans.cluster import Cluster
+from rpiomega.apps import compose, inputs, sources
+from rpiomega.apps.compose import Project
+from rpiomega.errors import BadInput
+
+APPS = "apps"  # in the site folder
+OVERRIDE_FILE = "compose.import.yaml"
+OVERRIDE_HEADER = "# Written by `rpiomega import`, so that {name} runs as it did. See `rpiomega help import`.\n"
+MAX_CONTEXT = 50_000_000  # bytes of a build context
+MAX_ANSWER = 4_000_000  # bytes of the files in one answer, and so of one file
+# With these, a host could run its programs in the owner's git, or have it commit the secrets.
+_OF_GIT = {".git", ".gitattributes", ".gitignore", ".gitmodules"}
+
+
+class Mirror:
+    """Some files of a host, under their absolute paths below the private directory `folder`."""
+
+    def __init__(self, cluster: Cluster, host: str, folder: Path) -> None:
+        self._cluster = cluster
+        self._host = host
+        self._folder = folder
+
+    def path_of(self, path: str) -> Path:
+        """Return where the mirror has a path of the host."""
+        return self._folder / posixpath.normpath(f"/{path}").lstrip("/")
+
+    def origin_of(self, path: str | Path) -> str:
+        """Return the host's path for one in the mirror; "" for any other."""
+        if not Path(path).is_relative_to(self._folder):
+            return ""
+        return f"/{Path(path).relative_to(self._folder)}"
+
+    def fetch(self, paths: Iterable[str]) -> list[str]:
+        """Copy those of some paths that are files, and return them."""
+        paths = [path for path in paths if not _OF_GIT.intersection(path.split("/"))]
+        found = self._cluster.query(self._host, survey.read_files, paths) if paths else {}
+        for path in found.keys() & set(paths):
+            _write(self.path_of(path), base64.b64decode(found[path].content), found[path].mode)
+        return [path for path in paths if path in found]
+
+    def fetch_tree(self, root: str, excluded: Collection[str], limit: int) -> list[str] | None:
+        """Copy a file, or those of a directory, and return them; None if they have more than `limit` bytes."""
+        listed = self._cluster.query(self._host, survey.list_files, root, list(excluded), limit)
+        sizes = {path: size for path, size in listed.items() if within(path, root)}
+        if sum(sizes.values()) > limit or max(sizes.values(), default=0) > MAX_ANSWER:
+            return None
+        return [path for batch in _batches(sizes) for path in self.fetch(batch)]
+
+
+def _batches(sizes: dict[str, int]) -> Iterator[list[str]]:
+    batch: list[str] = []
+    total = 0
+    for path, size in sizes.items():
+        if total + size > MAX_ANSWER:
+            yield batch
+            batch = []
+            total = 0
+        batch.append(path)
+        total += size
+    yield batch
+
+
+@dataclass
+class ProjectFiles:
+    """
+    The files of a project. In the site folder, they keep their places relative to each other.
+
+    :param places: {path on the host: the path under which it is kept}, which is the same for most
+    :param depth: how many parts of its folder's path tell the project from the host's others
+    :param changing: the files that the app writes
+    """
+
+    original: Original
+    mirror: Mirror
+    depth: int = 1
+    override_name: str = OVERRIDE_FILE
+    places: dict[str, str] = field(default_factory=dict)
+    changing: set[str] = field(default_factory=set)
+    profiles: list[str] = field(default_factory=list)
+
+    def add(self, paths: Iterable[str]) -> None:
+        """Add files that the mirror has."""
+        self.places |= {path: path for path in paths}
+
+    def site_path(self, path: str) -> str:
+        """Return the place of a host's path, relative to the site folder."""
+        above = PurePosixPath(self.original.folder).parts[: -self.depth] or ("/",)
+        root = posixpath.commonpath([posixpath.join(*above), *map(posixpath.dirname, self.places.values())])
+        return posixpath.normpath(posixpath.join(APPS, posixpath.relpath(path, root)))
+
+    @property
+    def override_path(self) -> str:
+        """The path of the override file, relative to the site folder."""
+        return self.site_path(f"{self.original.folder}/{self.override_name}")
+
+    def conflicts(self, site_folder: Path) -> Iterator[str]:
+        """Yield why the files cannot be written to a site folder: none of the owner's is replaced."""
+        for path, place in self.places.items():
+            target = site_folder / self.site_path(place)
+            if not os.path.lexists(target) or path in self.changing:
+                continue
+            if not target.is_file() or target.read_bytes() != self.mirror.path_of(path).read_bytes():
+                yield f"{target} exists already, and differs from {path}; move it away"
+
+    def write(self, site_folder: Path, override: dict[str, Any]) -> None:
+        """Write the files that a site folder lacks, and the override file unless that is empty."""
+        (site_folder / APPS).mkdir(mode=0o700, parents=True, exist_ok=True)  # the files keep their modes
+        for path, place in self.places.items():
+            source = self.mirror.path_of(path)
+            if not os.path.lexists(site_folder / self.site_path(place)):
+                _write(site_folder / self.site_path(place), source.read_bytes(), source.stat().st_mode)
+        if override:
+            text = OVERRIDE_HEADER.format(name=self.original.name) + yaml.safe_dump(compose_file.escaped(override))
+            has_values = any("environment" in service for service in override.get("services", {}).values())
+            files.write(str(site_folder / self.override_path), text, 0o600 if has_values else 0o644)
+
+    def load(self, site_folder: Path, with_override: bool) -> Project:
+        """Read the project from a site folder. Raise BadInput."""
+        paths = [site_folder / self.site_path(path) for path in self.original.files]
+        if with_override:
+            paths.append(site_folder / self.override_path)
+        env_files = [site_folder / self.site_path(path) for path in _named_env_files(self.original)]
+        return _load(self.original.name, paths, env_files, self.profiles)
+
+
+def fetch_project(mirror: Mirror, original: Original, others: Collection[Original]) -> tuple[ProjectFiles, Project]:
+    """Fetch what Compose reads of a project. Return that, and the project as read from the mirror. Raise BadInput."""
+    fetched = ProjectFiles(original, mirror, _depth(original, others))
+    if any(other.folder == original.folder for other in others):
+        fetched.override_name = f"{original.name}.import.yaml"
+    fetched.add(mirror.fetch([*original.files, *original.env_files, f"{original.folder}/.env"]))
+    missing = [path for path in (*original.files, *_named_env_files(original)) if path not in fetched.places]
+    if missing or not original.files:
+        cause = f"the file with which it was started is gone: {', '.join(missing) or 'its containers name none'}"
+        raise BadInput(cause, "run `docker compose up -d` in its present folder")
+    _fetch_references(fetched)
+
+    paths = [mirror.path_of(path) for path in original.files]
+    env_files = [mirror.path_of(path) for path in _named_env_files(original)]
+    project = _load(original.name, paths, env_files, [])
+    created = {container.service for container in original.containers if container.is_active or not original.is_active}
+    if created - project.services.keys():
+        fetched.profiles = _profiles_of(created, _load(original.name, paths, env_files, ["*"]))
+        project = _load(original.name, paths, env_files, fetched.profiles)
+    return fetched, project
+
+
+def _depth(original: Original, others: Collection[Original]) -> int:
+    parts = PurePosixPath(original.folder).parts
+    rivals = [PurePosixPath(other.folder).parts for other in others if other.folder != original.folder]
+    depth = 1
+    while any(rival[-depth:] == parts[-depth:] for rival in rivals):
+        depth += 1
+    return depth
+
+
+def _named_env_files(original: Original) -> list[str]:
+    return [] if original.env_files == [f"{original.folder}/.env"] else original.env_files
+
+
+def _fetch_references(fetched: ProjectFiles) -> None:
+    """Fetch the includes and env files. A relative path starts from the project's folder, or from its file's."""
+    mirror = fetched.mirror
+    pending = list(fetched.original.files)
+    while pending:
+        file = pending.pop()
+        bases = {fetched.original.folder, posixpath.dirname(file)}
+        references = [item for item in inputs.read_references(mirror.path_of(file)) if not posixpath.isabs(item[0])]
+        named = {posixpath.normpath(f"{base}/{name}"): is_yaml for name, is_yaml in references for base in bases}
+        named.setdefault(f"{posixpath.dirname(file)}/.env", False)
+        new = mirror.fetch(path for path in named if path not in fetched.places)
+        fetched.add(new)
+        pending += [path for path in new if named[path]]
+
+
+def _profiles_of(created: Collection[str], complete: Project) -> list[str]:
+    """Return profiles that enable the `created` services, and as few others as possible."""
+
+    def surplus(profile: str) -> int:
+        enabled = [name for name, service in complete.services.items() if profile in service.get("profiles", [])]
+        return sum(name not in created for name in enabled)
+
+    chosen = set()
+    for name, service in complete.services.items():
+        if name in created and service.get("profiles"):
+            chosen.add(min(service["profiles"], key=surplus))
+    return sorted(chosen)
+
+
+def fetch_mounted(fetched: ProjectFiles, path: str, is_writable: bool, data: Collection[str]) -> None:
+    """Add a mounted file or directory without the paths of `data`, if it is small enough to be configuration."""
+    paths = fetched.mirror.fetch_tree(path, data, sources.MAX_SIZE) or []
+    if is_writable:
+        paths = [item for item in paths if b"\0" not in fetched.mirror.path_of(item).read_bytes()]
+        fetched.changing.update(paths)
+    fetched.add(paths)
+
+
+def fetch_contexts(fetched: ProjectFiles, project: Project, data: Collection[str]) -> None:
+    """Add the build contexts of a project in the mirror, without the paths of `data`. Raise BadInput."""
+    mirror = fetched.mirror
+    for name, service in project.services.items():
+        build = service.get("build", {})
+        if context := mirror.origin_of(build.get("context", "")):
+            paths = mirror.fetch_tree(context, data, MAX_CONTEXT)
+            if paths is None and "image" not in service:
+                limits = f"{units.size(MAX_CONTEXT)}, or a file of more than {units.size(MAX_ANSWER)}"
+                raise BadInput(f"the build context of {name} has more than {limits}", "give it a folder of its own")
+            fetched.add(paths or [])
+            fetched.add(mirror.fetch([posixpath.normpath(f"{context}/{build.get('dockerfile', 'Dockerfile')}")]))
+
+
+def _load(name: str, paths: list[Path], env_files: list[Path], profiles: list[str]) -> Project:
+    """The variables of this shell have nothing to do with the project."""
+    environment = {key: os.environ[key] for key in ("DOCKER_CONFIG", "HOME", "PATH") if key in os.environ}
+    return compose.load(paths, name, env_files, profiles, {**environment, "PWD": str(paths[0].parent)})
+
+
+def _write(path: Path, content: bytes, mode: int) -> None:
+    path.parent.mkdir(parents=True, exist_ok=True)
+    with files.replacing(str(path)) as stream:
+        stream.write(content)
+    path.chmod(mode & 0o755 | 0o600)

@@ -1,0 +1,215 @@
+"""`rpiomega import`: brings the Compose projects of a Docker host into the cluster and the site folder."""
+
+from __future__ import annotations
+
+import contextlib
+import copy
+import tempfile
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from pathlib import Path
+
+from omega.apps import naming, permissions
+from omega.apps.node import release
+from omega.apps.node.importing import originals, survey
+from omega.core.errors import Failure
+from omega.core.service_data import within
+from omega.plans import importing
+from omega.plans.deploy import Upload
+from omega.plans.importing import AGAIN, Newcomer
+from rpiomega.actions.deploy import listing, lock
+from rpiomega.actions.deploy.app import AppDeployment
+from rpiomega.actions.deploy.cluster import SshCluster
+from rpiomega.actions.importing import table
+from rpiomega.actions.importing.candidate import Candidate, OldHost
+from rpiomega.actions.importing.destination import Destination
+from rpiomega.actions.importing.examine import Examination, Group, ImportRequest
+from rpiomega.apps import sources
+from rpiomega.errors import BadInput, ChecksFailed, Refused, about_node, on_interrupt
+from rpiomega.remote.node import Node
+from rpiomega.remote.session import Session
+from rpiomega.remote.ssh import Pool, SshError
+
+
+def import_projects(session: Session, request: ImportRequest) -> None:
+    """Show what the import of a host's projects would do, ask once, and import them. A dry run only shows it.
+
+    :raises BadInput: the host lacks a named project, or nobody can be asked
+    :raises ChecksFailed: a project was left on its host; the output says why
+    :raises SshError: a machine was lost; the same command goes on
+    """
+    session.require_swarm()
+    with (
+        _connected(session, request.host) as (cluster, host),
+        tempfile.TemporaryDirectory(prefix="rpiomega-") as scratch,
+    ):
+        _require_projects(host, request.projects)
+        session.say(f"reading the projects on {host.name}")
+        examination = Examination(cluster, host, request, Path(scratch))
+        groups = examination.find_groups()
+        candidates = [candidate for group in groups for candidate in group]
+        session.say(*_describe_others(examination, candidates), *table.lines(host, candidates, cluster.site))
+
+        left = [candidate.name for candidate in candidates if candidate.problems]
+        possible = [group for group in groups if not any(candidate.problems for candidate in group)]
+        if possible and _confirm(session, host, request, possible):
+            left += _import_all(examination, possible)
+    if left:
+        session.warn(f"not imported: {', '.join(left)}")
+        raise ChecksFailed
+
+
+@contextlib.contextmanager
+def _connected(session: Session, destination: str) -> Iterator[tuple[SshCluster, OldHost]]:
+    """Yield the host of [USER@]HOST, and a cluster that also reaches it."""
+    user, _, name = destination.rpartition("@")
+    site = session.site
+    cluster = SshCluster(session)
+    known = [node.name for node in site.nodes.values() if name in (node.name, node.address)]
+    if not known:
+        users = site.users.model_copy(update={"admin": user or site.users.admin})
+        with Pool(session.ssh_settings(users)) as pool:
+            remote = pool.remote([name])
+            with about_node(name):
+                remote.connect(session.wait)
+            cluster = SshCluster(session, {name: Node(remote, wait=session.wait)})
+            found = cluster.call(name, survey.read)
+            # A false NodeID gains a machine nothing: the import then reads that node instead.
+            node = cluster.placement.node_name(found.node_id)
+            if node not in site.nodes:
+                yield cluster, OldHost(name, found, is_node=False, address=remote.reported_address())
+                return
+            known = [node]
+    yield cluster, OldHost(known[0], cluster.call(known[0], survey.read), is_node=True)
+
+
+def _require_projects(host: OldHost, names: Sequence[str]) -> None:
+    existing = [original.name for original in host.survey.projects]
+    if unknown := [name for name in names if name not in existing]:
+        hint = f"it has {', '.join(existing)}" if existing else "start it there with `docker compose up -d`"
+        raise BadInput(f"{host.name} has no containers of the Compose project {', '.join(unknown)}", hint)
+
+
+def _describe_others(examination: Examination, candidates: Sequence[Candidate]) -> Iterator[str]:
+    """Yield why the host's other projects are not in the table."""
+    host = examination.host
+    if not host.survey.projects:
+        yield f"{host.name} has no containers of a Compose project"
+    for original in host.survey.projects:
+        if examination.is_imported(original) and original.is_active:
+            yield f"warning: {original.name} was imported, but its original runs again; stop one of the two"
+        elif examination.is_imported(original):
+            yield f"{original.name} was imported earlier"
+        elif not examination.request.projects and all(item.name != original.name for item in candidates):
+            yield f"{original.name} does not run; to import it anyway, name it"
+
+
+def _confirm(session: Session, host: OldHost, request: ImportRequest, groups: Sequence[Group]) -> bool:
+    """Ask the one question, which also covers the permissions. As for `deploy`, --yes does not."""
+    candidates = [candidate for group in groups for candidate in group]
+    wanted = {name: effect for candidate in candidates for name, effect in candidate.permissions.items()}
+    missing = {name: effect for name, effect in wanted.items() if name not in request.allow}
+    if session.yes and not session.dry_run and missing and permissions.ALL not in request.allow:
+        raise BadInput(
+            f"the import {permissions.describe_missing(missing)}", "if you trust the projects, add --allow all"
+        )
+    session.say(
+        "",
+        f"Each project is copied while it runs, then stopped on {host.name}, and started in the cluster.",
+        "If it does not answer as before, its original is started again. No container, volume or file is deleted.",
+    )
+    return session.confirm()
+
+
+def _import_all(examination: Examination, groups: Sequence[Group]) -> list[str]:
+    """Import one group after the other, and return the projects that have failed. Raise SshError."""
+    session = examination.cluster.session
+    failed = []
+    for group in groups:
+        session.say("", f"importing {', '.join(candidate.name for candidate in group)}")
+        try:
+            with on_interrupt(f"The original of an app may be stopped: {AGAIN}."):
+                _import_group(examination, group)
+        except SshError as error:  # the next group would fail too
+            error.add_note(f"When that machine is back, {AGAIN}.")
+            raise
+        except Failure as error:
+            session.warn(f"error: {error}", *getattr(error, "__notes__", []))
+            failed += [candidate.name for candidate in group if candidate.name not in session.site.apps]
+    done = [candidate.name for group in groups for candidate in group if candidate.name not in failed]
+    if done:
+        host = examination.host.name
+        session.say("", f"imported: {', '.join(done)}; the originals stay on {host}, stopped (`rpiomega help import`)")
+    return failed
+
+
+def _import_group(examination: Examination, group: Group) -> None:
+    cluster = examination.cluster
+    session = cluster.session
+    timeout = examination.request.timeout
+    node = group[0].node
+    answered = copy.copy(session)  # the owner has seen the table
+    answered.yes = True
+    with contextlib.ExitStack() as stack:
+        locks = {
+            name: stack.enter_context(lock.hold(session, name, timeout)) for name in sorted(item.name for item in group)
+        }
+        deployments = {}
+        for candidate in group:
+            _write_files(session, candidate)
+            deployments[candidate.name] = examination.prepare(answered, candidate, locks[candidate.name])
+
+        destination = Destination(cluster, examination.host, node, group)
+        if problems := destination.problems():  # the groups before it have taken space
+            raise Refused("cannot_import", "; ".join(problems))
+        resumed = [candidate for candidate in group if candidate.is_resumed]
+        newcomers = [_newcomer(destination, item, deployments[item.name]) for item in group if not item.is_resumed]
+        for candidate in resumed:
+            cluster.call(node, release.start_received, candidate.name)
+        if newcomers:
+            cluster.execute(importing.plan_import(newcomers, examination.host.name, node, timeout))
+        for candidate in group:
+            _finish(examination, candidate, deployments[candidate.name])
+
+
+def _write_files(session: Session, candidate: Candidate) -> None:
+    assert candidate.files
+    folder = listing.site_folder(session)
+    candidate.files.write(folder, candidate.override)
+    sources.keep_secrets_out_of_git(folder, candidate.load(folder))
+
+
+def _newcomer(destination: Destination, candidate: Candidate, deployment: AppDeployment) -> Newcomer:
+    """Return what to copy. The project's files come from the original too, which has their owners."""
+    facts = deployment.facts
+    newcomer = destination.newcomer(candidate, facts.record.version)
+    folder = naming.folder_of(candidate.name)
+    real_folder = newcomer.trees[0].path
+    copied = [folder + transfer.place.removeprefix(real_folder) for transfer in newcomer.transfers]
+    rest = {path: source for path, source in facts.sources.items() if not any(within(path, item) for item in copied)}
+    if rest and facts.upload:
+        newcomer.upload = Upload(candidate.name, candidate.node, rest, facts.upload)
+    deployment.facts = replace(facts, sources={}, removed=None)
+    return newcomer
+
+
+def _finish(examination: Examination, candidate: Candidate, deployment: AppDeployment) -> None:
+    """Give a running app its record, supervisor and names. It has accepted writes, so a failure undoes nothing."""
+    cluster = examination.cluster
+    session = cluster.session
+    handover = candidate.original.handover
+    assert candidate.project
+    try:
+        if candidate.is_resumed and handover and not deployment.previous:
+            version = deployment.facts.record.version
+            importing.require_same_answers(
+                cluster, candidate.node, version, handover.answers, examination.request.timeout
+            )
+        deployment.run_imported()
+        listing.remember(session, candidate.project)
+        cluster.call(examination.host.name, originals.set_phase, [candidate.name], originals.FINISHED)
+    except Failure as error:
+        error.add_note(
+            f"{candidate.node} has the newest data of {candidate.name}, and its original stays stopped: {AGAIN}"
+        )
+        raise

@@ -1,0 +1,35 @@
+"""`rpiomega import`."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import click
+
+from rpiomega.actions.importing import run
+from rpiomega.actions.importing.examine import ImportRequest
+from rpiomega.commands import options
+from rpiomega.remote.session import Session
+
+
+@options.command("import")
+@click.argument("host", metavar="[USER@]HOST")
+@click.argument("projects", nargs=-1, metavar="[PROJECT]...")
+@click.option("--node", type=options.NODE, help="Default: HOST if that is a node, else the one with the fewest apps.")
+@click.option("--allow", multiple=True, metavar="PERMISSION", help="With --yes: allow what the table lists, or `all`.")
+@click.option("--with-registry-auth", is_flag=True, help="Pull with root's `docker login` of the manager.")
+@options.timeout
+@options.connection(wait=10)
+@options.dry_run
+@options.yes
+@options.pass_session
+def import_projects(session: Session, node: str | None, **given: Any) -> None:
+    """Bring the Compose projects of a Docker host into the cluster.
+
+    HOST may be a node; default: all its running projects. Shows one table, and asks once. Each project is copied while
+    it runs, stopped, and started with the same images. If it does not answer as before, its original is started again.
+
+    The originals are only stopped. The projects' files are saved under apps/ in the site folder. After an interruption,
+    run the same command again.
+    """
+    run.import_projects(session, ImportRequest(node=session.select_one(node) if node else "", **given))
