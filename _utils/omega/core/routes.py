@@ -11,7 +11,8 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-EXTENSION = "x-ingress"  # of a service: a route, or a list of routes
+EXTENSION = "x-ingress"  # of a service: a route, a list of routes, or NONE
+NONE = "none"  # `deploy` must not give the service a name
 HINT = f"write `{EXTENSION}: {{name: shop, port: 8000}}`"
 # From salt/ingress: a servers transport, and the header of each response that a router has handled.
 SELF_SIGNED, ROUTED_HEADER = "rpiomega-self-signed@file", "X-Rpiomega-Routed"
@@ -56,6 +57,8 @@ class _Router:
 
 def entries(extension: Any) -> list[Any]:
     """Return the routes in the value of an `x-ingress`, unchecked."""
+    if extension == NONE:
+        return []
     return extension if isinstance(extension, list) else [extension]
 
 

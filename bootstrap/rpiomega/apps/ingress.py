@@ -51,7 +51,13 @@ def traefik_labels(project: Project, name: str) -> dict[str, str]:
 
 def is_routed(project: Project, name: str) -> bool:
     """Return whether a service has a route."""
-    return routes.EXTENSION in project.services[name] or any(map(_ROUTER.fullmatch, traefik_labels(project, name)))
+    entries = routes.entries(project.services[name].get(routes.EXTENSION, []))
+    return bool(entries) or any(map(_ROUTER.fullmatch, traefik_labels(project, name)))
+
+
+def declines_name(service: dict[str, Any]) -> bool:
+    """Return whether a service has `x-ingress: none`."""
+    return service.get(routes.EXTENSION) == routes.NONE
 
 
 def is_reachable(service: dict[str, Any]) -> bool:

@@ -130,6 +130,8 @@ class NamePlan:
 
 def plan_name(project: Project, facts: NameFacts) -> NamePlan:
     """Return how a project gets its name, in a site with an ingress. Raise BadInput if it needs one, and cannot."""
+    if facts.remembered and ingress.declines_name(project.services.get(facts.remembered.service, {})):
+        facts = replace(facts, remembered=None)
     option = facts.option
     name = option.name or host_name(project.name)
     candidates = _candidates(project, facts)
@@ -221,7 +223,7 @@ def _known_port(facts: NameFacts, candidates: list[NameCandidate], displaced: li
 def _candidates(project: Project, facts: NameFacts) -> list[NameCandidate]:
     """Return the ports that the name could lead to, the likeliest first."""
     option = facts.option
-    services = {key: service for key, service in project.services.items() if ingress.is_reachable(service)}
+    services = {key: service for key, service in project.services.items() if _may_have_name(service)}
     offered = _offered(services, facts)
     if option.port:
         candidates = [item for item in offered if item.published == option.port]
@@ -231,6 +233,10 @@ def _candidates(project: Project, facts: NameFacts) -> list[NameCandidate]:
     candidates = [item for item in offered if item.port not in OTHER_PROTOCOL_PORTS]
     # A file that is meant to run behind a proxy publishes no port for it.
     return candidates or [NameCandidate(key, ANY_PORT, is_private=True) for key in services]
+
+
+def _may_have_name(service: dict[str, Any]) -> bool:
+    return ingress.is_reachable(service) and not ingress.declines_name(service)
 
 
 def _offered(services: Mapping[str, dict[str, Any]], facts: NameFacts) -> list[NameCandidate]:

@@ -97,7 +97,7 @@ def _problems(project: Project, service: dict[str, Any]) -> list[str]:
 def _service(service: dict[str, Any], volumes: dict[str, Any]) -> dict[str, Any]:
     """Return a service in the types of format 3, from which `docker compose config` deviates."""
     result = {key: value for key, value in without_extensions(service).items() if key in SUPPORTED}
-    if routes.EXTENSION in service:  # for omega.swarm.stack.routing
+    if routes.entries(service.get(routes.EXTENSION, [])):  # for omega.swarm.stack.routing
         result[routes.EXTENSION] = service[routes.EXTENSION]
     deploy = without_extensions(result.get("deploy", {}))
     result["deploy"] = deploy

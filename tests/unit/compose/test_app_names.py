@@ -184,6 +184,8 @@ def test_an_app_does_not_lose_its_name_or_its_port_80_in_silence(search):
     ("service", "arguments"),
     [
         (publishing("3000:3000"), {"option": "none", "remembered": PAGE}),
+        (publishing("80:3000") | {"x-ingress": "none"}, {"remembered": PAGE}),
+        ({"x-ingress": "none"}, {}),
         (publishing("3000:3000"), {"taken": {"my-shop": "a node"}}),
         (publishing("80:3000") | {"x-ingress": {"name": "own", "port": 3000}}, {"remembered": PAGE}),
         (publishing("3000:3000", labels={"traefik.http.routers.a.rule": "Host(`own.local`)"}), {}),
