@@ -8,7 +8,7 @@ services:
   app:
     image: grafana/grafana:12.2.0
     environment:
-      GF_SERVER_ROOT_URL: https://grafana.local
+      GF_SERVER_ROOT_URL: ${RPIOMEGA_URL}
       GF_SECURITY_ADMIN_PASSWORD__FILE: /run/secrets/admin_password
       GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: /etc/grafana/dashboards/cluster.json
       GF_ANALYTICS_REPORTING_ENABLED: "false"

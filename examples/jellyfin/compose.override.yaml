@@ -5,6 +5,6 @@ services:
   jellyfin:
     x-ingress: {name: jellyfin, port: 8096}
     environment:
-      JELLYFIN_PublishedServerUrl: https://jellyfin.local
+      JELLYFIN_PublishedServerUrl: ${RPIOMEGA_URL}
     labels:
       rpiomega.data: "disposable:/cache, shared:/media"    # the site file can exclude the media from backups

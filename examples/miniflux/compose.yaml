@@ -7,7 +7,7 @@ services:
     image: miniflux/miniflux:latest
     ports: ["8070:8080"]
     environment:
-      BASE_URL: https://miniflux.local
+      BASE_URL: ${RPIOMEGA_URL}
       DATABASE_URL: postgres://miniflux:${DB_PASSWORD:?set it in .env}@db/miniflux?sslmode=disable
       RUN_MIGRATIONS: "1"
       CREATE_ADMIN: "1"

@@ -4,8 +4,10 @@ services:
   app:
     x-ingress: {name: nextcloud, port: 80}
     environment:
-      NEXTCLOUD_TRUSTED_DOMAINS: nextcloud.local    # read only by the installation
-      OVERWRITECLIURL: https://nextcloud.local
+      # With this, Nextcloud does not check trusted_domains, which only an installation by variables would set.
+      OVERWRITEHOST: ${RPIOMEGA_HOST}
+      OVERWRITEPROTOCOL: https
+      OVERWRITECLIURL: ${RPIOMEGA_URL}
       TRUSTED_PROXIES: 172.16.0.0/12
       APACHE_DISABLE_REWRITE_IP: "1"    # otherwise Nextcloud does not see that the proxy has sent a request
   redis:

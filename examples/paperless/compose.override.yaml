@@ -4,7 +4,8 @@ services:
   webserver:
     x-ingress: {name: paperless, port: 8000}
     environment:
-      PAPERLESS_URL: https://paperless.local    # without it, the login fails its CSRF check
+      PAPERLESS_URL: ${RPIOMEGA_URL}
+      PAPERLESS_CSRF_TRUSTED_ORIGINS: ${RPIOMEGA_URLS}    # under any other name, the login fails its CSRF check
   broker:
     labels:
       rpiomega.data: "disposable:/data"    # the queue of tasks

@@ -5,5 +5,5 @@ services:
   pihole:
     x-ingress: {name: pihole, port: 80}    # replaces the published ports 80 and 443
     environment:
-      FTLCONF_webserver_domain: pihole.local    # under this name, / leads to /admin
+      FTLCONF_webserver_domain: ${RPIOMEGA_HOST}    # under this name, / leads to /admin
       FTLCONF_ntp_sync_active: "false"    # the node sets its own clock

@@ -7,12 +7,12 @@ import json
 import re
 from typing import Any
 
-from omega.core import layout, service_data
+from omega.core import layout, routes, service_data
 
 APP_LABEL = "rpiomega.app"  # on an app's containers and volumes: its name
 SUPERVISOR_LABEL = "rpiomega.supervisor"  # on the service that supervises an app, and on its container: the app's name
 SERVICES_LABEL = "rpiomega.services"  # on that service: the app's services, separated by commas
-ADDRESS_LABEL = "rpiomega.address"  # on that service: the address that follows the app, if it has one
+ADDRESS_LABEL = routes.ADDRESS_LABEL  # on that service: the address that follows the app, if it has one
 DEFINITION_LABEL = "rpiomega.definition"  # on an app's container: a digest of its settings and files
 EXPIRES_LABEL = "rpiomega.expires"  # on the service that routes to a sealed copy: a Unix time
 ORIGINAL_LABEL = "rpiomega.original"  # on a volume from before an app, which has a copy of it: the app's name

@@ -18,6 +18,7 @@ HINT = f"write `{EXTENSION}: {{name: shop, port: 8000}}`"
 SELF_SIGNED, ROUTED_HEADER = "rpiomega-self-signed@file", "X-Rpiomega-Routed"
 # Traefik's networks: for services that were created by hand, for the supervisors of apps, and one for each stack.
 NETWORK, APPS_NETWORK, STACK_NETWORK_PREFIX = "traefik-public", "rpiomega-apps", "rpiomega-route-"
+ADDRESS_LABEL = "rpiomega.address"  # see omega.apps.naming
 INGRESS_STACK = "rpiomega-ingress"  # `ingress.stack` in salt/rpiomega/defaults.yaml
 HTTP, HTTPS = "web", "websecure"  # the entry points for clients at home or on a VPN
 ENTRY_POINTS = {HTTP: HTTP, HTTPS: HTTPS, "http": HTTP, "https": HTTPS, "web-secure": HTTPS, "secure": HTTPS}

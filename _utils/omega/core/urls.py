@@ -68,9 +68,7 @@ def request(url: str, ingress: str = "") -> Answer:
                 return _evaluate(response, ingress)
             target = urljoin(url, location)
             if not _is_same_site(url, target, ingress):
-                parts = urlsplit(target)  # its query may have a token
-                is_rejected = parts.hostname in ("localhost", "127.0.0.1") and bool(ingress)
-                return Answer(True, f"redirects to {parts.scheme}://{parts.netloc}"[:200], is_rejected)
+                return _evaluate_redirection(url, target, ingress)
             url = target
     except ValueError:
         raise http.client.HTTPException("an invalid redirection") from None
@@ -80,16 +78,12 @@ def request(url: str, ingress: str = "") -> Answer:
 def _get(url: str, ingress: str, cookies: dict[str, str]) -> http.client.HTTPResponse:
     """Return a response without its body, and update `cookies`."""
     parts = urlsplit(url)
-    host = parts.hostname or ""
-    is_https = parts.scheme == "https"
     path = quote(urlunsplit(("", "", parts.path or "/", parts.query, "")), string.punctuation, "latin-1")
     headers = {"Connection": "close", "Accept": "text/html, */*"}
     if cookies:
         headers["Cookie"] = "; ".join(f"{name}={value}" for name, value in cookies.items())
     with contextlib.closing(http.client.HTTPConnection(parts.netloc)) as connection:
-        connection.sock = socket.create_connection((ingress or host, parts.port or (443 if is_https else 80)), TIMEOUT)
-        if is_https:  # `rpiomega verify` checks the certificates
-            connection.sock = ssl._create_unverified_context().wrap_socket(connection.sock, server_hostname=host)
+        connection.sock = _connect(url, ingress)
         channel = connection.sock
         connection.request("GET", path, headers=headers)
         with connection.getresponse() as response:
@@ -98,6 +92,34 @@ def _get(url: str, ingress: str, cookies: dict[str, str]) -> http.client.HTTPRes
         name, _, value = cookie.partition(";")[0].partition("=")
         cookies[name] = value
     return response
+
+
+def _connect(url: str, ingress: str) -> socket.socket:
+    """Return a connection for a URL, after the TLS handshake if it has one. Raise OSError."""
+    parts = urlsplit(url)
+    host = parts.hostname or ""
+    is_https = parts.scheme == "https"
+    plain = socket.create_connection((ingress or host, parts.port or (443 if is_https else 80)), TIMEOUT)
+    if not is_https:
+        return plain
+    with plain:  # `rpiomega verify` checks the certificates
+        return ssl._create_unverified_context().wrap_socket(plain, server_hostname=host)
+
+
+def _evaluate_redirection(url: str, target: str, ingress: str) -> Answer:
+    """Evaluate a redirection that is not followed. Another port of the same name only gets a connection."""
+    parts = urlsplit(target)
+    detail = f"redirects to {parts.scheme}://{parts.netloc}"[:200]  # its query may have a token
+    if not ingress:
+        return Answer(True, detail)
+    if parts.hostname == urlsplit(url).hostname:
+        try:
+            _connect(target, ingress).close()
+        except ssl.SSLError:
+            return Answer(True, f"{detail}, which does not speak HTTPS", is_rejected=True)
+        except OSError:
+            return Answer(True, f"{detail}, which is closed", is_rejected=True)
+    return Answer(True, detail, is_rejected=parts.hostname in ("localhost", "127.0.0.1"))
 
 
 def _is_same_site(url: str, target: str, ingress: str) -> bool:
@@ -138,9 +160,12 @@ def probe(specs: Mapping[str, dict[str, Any]], ingress: str) -> dict[str, str]:
     """Request the routes of services (name -> spec); return name -> "URL: problem", or "" if all of its routes work."""
 
     def problem(spec: dict[str, Any]) -> str:
+        address = (spec.get("Labels") or {}).get(routes.ADDRESS_LABEL)
         for url in routes.urls(spec):
             try:
                 answer = request(url, ingress)
+                if answer.is_rejected and address and str(urlsplit(url).hostname).endswith(".local"):
+                    answer = request(url, address)  # the name resolves to it, and the app's other ports are there
             except (OSError, http.client.HTTPException) as error:
                 answer = Answer(False, str(error))
             if not answer.works:

@@ -347,7 +347,8 @@ def _require_service(swarm: SwarmOverview, name: str, service: str) -> None:
         deployed = ", ".join(sorted({*swarm.apps, *swarm.stacks})) or "none"
         raise BadInput(f"there is no app or stack {name}", f"name one, then its service; deployed: {deployed}")
     if service not in services:
-        raise BadInput(f"{name} has no service {service}", f"choose one of {', '.join(services)}")
+        hint = f"choose one of {', '.join(services)}; if it has `profiles`, first run `rpiomega deploy --profile NAME`"
+        raise BadInput(f"{name} has no service {service}", hint)
 
 
 def _compose_options(user: str | None, terminal: bool) -> list[str]:

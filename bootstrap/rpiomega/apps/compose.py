@@ -41,6 +41,10 @@ DOCKER_VOLUMES = "/var/lib/docker/volumes"
 CLOCK_FILES = ("/etc/localtime", "/etc/timezone")  # of the node; always mounted read-only
 # A project may read these variables of the shell without a permission. Compose needs the first four.
 PLAIN_VARIABLES = re.compile("COMPOSE_.*|DOCKER_CONFIG|HOME|PATH|PWD|LANG|TZ|USER|P?[UG]ID")
+# Any project may use these variables; see `rpiomega.apps.url_variables`. The values are valid as host names.
+URL_PLACEHOLDERS = {
+    f"RPIOMEGA_{name}": f"rpiomega-{name.lower()}.invalid" for name in ("URL", "URLS", "HOST", "HOSTS", "DOMAIN")
+}
 _WARNING = re.compile(r'level=warning msg="(.*)"|WARN\[\d+\] (.*)')
 _COMMENT = re.compile(r"(^|\s)#.*")
 AUTO = "auto"
@@ -252,7 +256,9 @@ def _run_config(command: list[str], environment: Mapping[str, str], source: str)
         os.symlink(home, alias)
 
         def config(names: list[str]) -> process.Result:
-            return process.run(command, TIMEOUT, env={**_restricted(environment, names), "HOME": alias})
+            return process.run(
+                command, TIMEOUT, env={**_restricted(environment, names), **URL_PLACEHOLDERS, "HOME": alias}
+            )
 
         result = config(private)
         messages = result.stderr.replace(alias, home).splitlines()

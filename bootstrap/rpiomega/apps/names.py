@@ -2,6 +2,7 @@
 
 Most files say only which ports they publish. Which of those speaks HTTP shows once the app runs: see
 `rpiomega.actions.deploy.name_search`. The record remembers the result, so later deployments know it in advance.
+If several services have a page, each gets a name: see `rpiomega.apps.pages`.
 """
 
 from __future__ import annotations
@@ -19,12 +20,12 @@ from omega.apps.records.record_store import DeploymentRecord
 from omega.apps.version import WebPort
 from omega.core import routes
 from omega.core.urls import HTTPS_PORTS, OTHER_PROTOCOL_PORTS
-from rpiomega.apps import ingress
+from rpiomega.apps import ingress, pages
 from rpiomega.apps.compose import Project
 from rpiomega.errors import BadInput
 from rpiomega.site import Site
 
-NONE = "none"  # `--ingress none`
+NONE = routes.NONE  # `--ingress none`
 INGRESS_PORTS = (80, 443)
 ALL_ADDRESSES = ("", "0.0.0.0", "::")
 
@@ -95,6 +96,7 @@ class NameFacts:
     :param remembered: the port that has the name now
     :param taken: {name without .local: its owner}
     :param domain: the site's
+    :param pages: `CommonRecord.pages`
     :param keeps_ingress_ports: it runs on a node without the ingress, where it can have the ports 80 and 443
     """
 
@@ -105,6 +107,7 @@ class NameFacts:
     is_stack: bool = False
     keeps_ingress_ports: bool = False
     is_restricted: Restriction = _unrestricted
+    pages: Mapping[str, WebPort] = field(default_factory=dict)
 
 
 @dataclass(frozen=True)
@@ -117,6 +120,10 @@ class NamePlan:
     :param is_required: the deployment fails if none of them speaks HTTP
     :param option: to remember once one of them has the name
     :param is_restricted: for the ports on the host network, which only the probe finds
+    :param pages: the remembered pages that keep their names; `project` has their routes
+    :param page_candidates: the ports to probe for further pages
+    :param main_services: those whose page gets the app's name even if there are several pages
+    :param taken: the names that no further page can get
     """
 
     project: Project
@@ -126,19 +133,137 @@ class NamePlan:
     is_required: bool = False
     option: NameOption = NameOption()
     is_restricted: Restriction = _unrestricted
+    pages: dict[str, WebPort] = field(default_factory=dict)
+    page_candidates: list[NameCandidate] = field(default_factory=list)
+    main_services: list[str] = field(default_factory=list)
+    taken: frozenset[str] = frozenset()
+
+    @property
+    def needs_search(self) -> bool:
+        """Whether ports are to be probed once the app runs."""
+        return bool(self.candidates or self.page_candidates)
 
 
 def plan_name(project: Project, facts: NameFacts) -> NamePlan:
-    """Return how a project gets its name, in a site with an ingress. Raise BadInput if it needs one, and cannot."""
-    if facts.remembered and ingress.declines_name(project.services.get(facts.remembered.service, {})):
-        facts = replace(facts, remembered=None)
+    """Return how a project gets its names, in a site with an ingress. Raise BadInput if it needs one, and cannot."""
+    facts = _without_stale_names(project, facts)
+    plan = _plan_app_name(project, facts)
+    if facts.is_stack or facts.option.name == NONE:
+        return plan
+
+    named = plan.project
+    for name, port in sorted(facts.pages.items()):
+        named = with_route(_with_restriction_note(named, name, port, facts), name, port)
+    return replace(
+        plan,
+        project=named,
+        pages=dict(facts.pages),
+        page_candidates=_page_candidates(project, named, plan, facts),
+        main_services=_main_services(project, plan.name, facts),
+        taken=frozenset([*facts.taken, *own_names(named, facts.domain), plan.name]),
+        is_restricted=facts.is_restricted,
+    )
+
+
+def likely_names(plan: NamePlan, domain: str = "") -> list[str]:
+    """Return the names, without .local, that a project will probably have if nobody is asked.
+
+    Before the app runs, each published port counts as a page unless it belongs to a known other protocol.
+
+    :param domain: the site's
+    """
+    names = own_names(plan.project, domain)
+    services = list(dict.fromkeys(item.service for item in plan.page_candidates if not item.is_private))
+    for key in plan.project.services:
+        owner = _network_owner(plan.project.services, key)
+        if owner != key and owner in services:  # usually a VPN
+            services.remove(owner)
+    main = [item.service for item in plan.candidates if plan.option.name or not item.is_private]
+    if len(services) > 1 and not plan.is_required:
+        main = [service for service in main if service in plan.main_services]
+    if main:
+        names.add(plan.name)
+    first = next((service for service in main if service in services), "")
+    others = [service for service in services if service != first]
+    return sorted({*names, *pages.choose_names(plan.project.name, others, plan.taken).values()})
+
+
+def _without_stale_names(project: Project, facts: NameFacts) -> NameFacts:
+    """Return the facts with only those remembered names that the project and the option still allow."""
+    own = own_names(project, facts.domain)
+    kept = {}
+    for name, port in facts.pages.items():
+        is_replaced = name in own or facts.option.name == NONE
+        if not is_replaced and _covering(project, port, facts) and not ingress.is_routed(project, port.service):
+            kept[name] = port
+    remembered = kept.pop(facts.option.name, facts.remembered)  # the option can make a page's name that of the app
+    facts = replace(facts, remembered=remembered, pages=kept)
+    if not remembered:
+        return facts
+    if remembered.service in project.services:
+        has_left = ingress.declines_name(project.services[remembered.service])
+    else:  # it may have been renamed
+        has_successor = any(not item.is_private for item in _without_pages(_candidates(project, facts), facts))
+        has_left = bool(own or (kept and not has_successor))
+    return replace(facts, remembered=None) if has_left else facts
+
+
+def _without_pages(candidates: list[NameCandidate], facts: NameFacts) -> list[NameCandidate]:
+    named = {port.service for port in facts.pages.values()}
+    return [item for item in candidates if item.service not in named]
+
+
+def _covering(project: Project, port: WebPort, facts: NameFacts) -> list[NameCandidate]:
+    """Return the candidates of its own service that cover a port. A service with a name need not publish it."""
+    service = project.services.get(port.service)
+    if service is None or not _may_have_name(service):
+        return []
+    offered = [item for item in _offered_by(project, port.service, facts) if item.port not in OTHER_PROTOCOL_PORTS]
+    offered = offered or [NameCandidate(port.service, ANY_PORT, is_private=True)]
+    return [item for item in offered if item.covers(port)]
+
+
+def _with_restriction_note(project: Project, name: str, port: WebPort, facts: NameFacts) -> Project:
+    covering = _covering(project, port, facts)
+    if not covering or not all(item.as_found(port, facts.is_restricted).is_private for item in covering):
+        return project
+    note = f"the file or firewall.allow restricts port {port.port}, but https://{name}.local serves it"
+    return _with_note(project, f"{note}; `{routes.EXTENSION}: {NONE}` in service {port.service} ends that")
+
+
+def _page_candidates(project: Project, named: Project, plan: NamePlan, facts: NameFacts) -> list[NameCandidate]:
+    """Return the ports of the services that have no route in `named`, unless the file can have only one page."""
+    candidates = _candidates(project, replace(facts, option=NameOption()))
+    candidates = [item for item in candidates if not ingress.is_routed(named, item.service)]
+    if not plan.candidates or plan.option.port:  # the owner is asked only once, together with the app's name
+        candidates = [item for item in candidates if not item.is_private]
+    has_name = bool(own_names(named, facts.domain))
+    services = {item.service for item in (*candidates, *plan.candidates)}
+    return candidates if has_name or len(services) > 1 else []
+
+
+def _main_services(project: Project, name: str, facts: NameFacts) -> list[str]:
+    """Return the services that are named like the app or its front end, or that are told the app's host name."""
+    hosts = [f"{name}.{domain}" for domain in ("local", facts.domain) if name and domain]
+    main = []
+    for key, service in project.services.items():
+        settings = str(service.get("environment", {}))
+        if pages.is_main(project.name, key) or any(host in settings for host in hosts):
+            main.append(key)
+    return main
+
+
+def _plan_app_name(project: Project, facts: NameFacts) -> NamePlan:
+    """Do the part of `plan_name` for the name of the whole app or stack."""
     option = facts.option
     name = option.name or host_name(project.name)
     candidates = _candidates(project, facts)
+    if facts.remembered and not option.port:  # no other page inherits the name
+        candidates = _without_pages(candidates, facts)
     displaced = []  # without a name, nothing would reach these
     if not facts.keeps_ingress_ports:
         unrouted = [item for item in candidates if not ingress.is_routed(project, item.service)]
-        displaced = [item for item in unrouted if item.published in INGRESS_PORTS]
+        displaced = [item for item in _without_pages(unrouted, facts) if item.published in INGRESS_PORTS]
         project = _without_ingress_ports(project)
 
     if option.name == NONE:
@@ -147,7 +272,11 @@ def plan_name(project: Project, facts: NameFacts) -> NamePlan:
             raise BadInput("ports 80 and 443 of the managers belong to the ingress", hint)
         return NamePlan(project)
     own = own_names(project, facts.domain)
-    if name in own or (own and not option.name):
+    unnamed = [key for key in project.services if not ingress.is_routed(project, key)]
+    keeps_name = facts.remembered and facts.remembered.service in unnamed
+    if name in own or (own and not option.name and not keeps_name):
+        return NamePlan(project)
+    if facts.pages and not (option.name or displaced or facts.remembered):
         return NamePlan(project)
     return _plan_route(project, facts, name, candidates, displaced)
 
@@ -164,10 +293,9 @@ def _plan_route(
             raise BadInput(cause, hint)
         return NamePlan(_with_note(project, f"{cause}; {hint}"))
 
-    if port := _known_port(facts, candidates, displaced):
-        if all(item.as_found(port, facts.is_restricted).is_private for item in candidates if item.covers(port)):
-            note = f"the file or firewall.allow restricts port {port.port}, but https://{name}.local serves it"
-            project = _with_note(project, f"{note}; `--ingress {NONE}` ends that")
+    if port := _known_port(project, facts, candidates, displaced):
+        if not facts.option.port:  # naming the port is the consent
+            project = _with_restriction_note(project, name, port, facts)
         return NamePlan(with_route(project, name, port), name, port)
     if candidates and not facts.is_stack:
         return NamePlan(project, name, None, candidates, is_required, facts.option, facts.is_restricted)
@@ -205,9 +333,13 @@ def ingress_ports(service: dict[str, Any]) -> list[dict[str, Any]]:
     return [port for port in _tcp_ports(service) if _published(port) in INGRESS_PORTS]
 
 
-def _known_port(facts: NameFacts, candidates: list[NameCandidate], displaced: list[NameCandidate]) -> WebPort | None:
+def _known_port(
+    project: Project, facts: NameFacts, candidates: list[NameCandidate], displaced: list[NameCandidate]
+) -> WebPort | None:
     """Return the port for the name, if no probe is needed. A stack cannot be probed: its networks are overlays."""
     if facts.remembered and any(item.covers(facts.remembered) for item in candidates):
+        return facts.remembered
+    if facts.remembered and not facts.option.port and _covering(project, facts.remembered, facts):
         return facts.remembered
     is_single = len(candidates) == 1 and candidates[0].port != ANY_PORT and not candidates[0].is_private
     if facts.is_stack and displaced:
@@ -224,7 +356,7 @@ def _candidates(project: Project, facts: NameFacts) -> list[NameCandidate]:
     """Return the ports that the name could lead to, the likeliest first."""
     option = facts.option
     services = {key: service for key, service in project.services.items() if _may_have_name(service)}
-    offered = _offered(services, facts)
+    offered = _offered(project, services, facts)
     if option.port:
         candidates = [item for item in offered if item.published == option.port]
         candidates = candidates or [item for item in offered if item.port == option.port]
@@ -239,13 +371,21 @@ def _may_have_name(service: dict[str, Any]) -> bool:
     return ingress.is_reachable(service) and not ingress.declines_name(service)
 
 
-def _offered(services: Mapping[str, dict[str, Any]], facts: NameFacts) -> list[NameCandidate]:
-    offered = [candidate for key, service in services.items() for candidate in _offered_by(key, service, facts)]
+def _offered(project: Project, services: Mapping[str, dict[str, Any]], facts: NameFacts) -> list[NameCandidate]:
+    offered = [candidate for key in services for candidate in _offered_by(project, key, facts)]
     backends = {key for service in services.values() for key in service.get("depends_on", {})}
     return sorted(offered, key=lambda item: (item.published not in INGRESS_PORTS, item.service in backends))
 
 
-def _offered_by(key: str, service: dict[str, Any], facts: NameFacts) -> list[NameCandidate]:
+def _network_owner(services: Mapping[str, dict[str, Any]], key: str) -> str:
+    """Return the service that publishes the ports of a service: itself, or the one whose network it uses."""
+    kind, _, owner = services.get(key, {}).get("network_mode", "").partition(":")
+    return owner if kind == "service" and owner in services else key
+
+
+def _offered_by(project: Project, key: str, facts: NameFacts) -> list[NameCandidate]:
+    """Return a service's candidates. In a shared network, as behind a VPN, the probe finds whose port each one is."""
+    service = project.services[_network_owner(project.services, key)]
     if service.get("network_mode") == "host":
         return [NameCandidate(key, ANY_PORT)]
     return [
@@ -270,14 +410,15 @@ def _node_ports(port: dict[str, Any]) -> range:
 
 
 def restricted_ports(record: DeploymentRecord, is_restricted: Restriction) -> list[int]:
-    """Return the restricted ports of a node that a deployment also serves under the name that `deploy` has given it."""
-    if not record.web_port:
-        return []
-    service = record.services.get(record.web_port.service, {})
-    ports = [record.web_port.port] if service.get("network_mode") == "host" else []
-    for port in _tcp_ports(service):
-        if port["target"] == record.web_port.port:
-            ports += _node_ports(port)
+    """Return the restricted ports of a node that a deployment also serves under a name that `deploy` has given it."""
+    ports = []
+    for named in filter(None, [record.web_port, *record.pages.values()]):
+        service = record.services.get(_network_owner(record.services, named.service), {})
+        if service.get("network_mode") == "host":
+            ports.append(named.port)
+        for port in _tcp_ports(service):
+            if port["target"] == named.port:
+                ports += _node_ports(port)
     return [port for port in ports if port and is_restricted(port)]
 
 

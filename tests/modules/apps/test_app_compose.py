@@ -6,7 +6,12 @@ import shutil
 
 import app_site
 import pytest
+import yaml
 from app_project import HEALTH_CHECK
+
+from omega.apps.records import record_store
+from omega.core import layout
+from omega.plans.endpoints import Endpoints
 
 pytestmark = pytest.mark.cluster
 READY = ": > /dev/shm/ready; trap 'exit 0' TERM; sleep infinity & wait"
@@ -106,6 +111,46 @@ def test_the_web_port_of_a_service_on_the_host_network_is_found(app):
     app.compose["services"]["main"] = service
     app.deploy()
     assert app.host.run(f"cd {app_site.PROGRAMS}; python3 - {app.name}", FIND_WEB_PORTS) == "http 8123"
+
+
+@pytest.fixture
+def with_ingress(site, monkeypatch):
+    """The site file names an ingress. None runs, so no URL is requested."""
+    original = site.file.read_text()
+    settings = yaml.safe_load(original)
+    settings["rpiomega"]["ingress"] = {"address": site.master.daemon.address.rpartition(".")[0] + ".200"}
+    site.file.write_text(yaml.safe_dump(settings))
+    monkeypatch.setattr(Endpoints, "request", lambda *_: None)
+    yield
+    site.file.write_text(original)
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("with_ingress")
+def test_each_page_gets_a_name_even_if_it_is_slow_or_in_a_shared_network(app):
+    def server(port, delay=0, **settings):
+        script = f"(sleep {delay}; exec /usr/bin/python3 -m http.server {port}) & {READY}"
+        return app.service(script, healthcheck=HEALTH_CHECK, volumes=["/usr:/usr:ro"], **settings)
+
+    app.main.update(network_mode="bridge", ports=["8131:8131", "8132:8132"])
+    app.compose["services"]["gateway"] = app.compose["services"].pop("main")
+    app.compose["services"] |= {
+        "books": server(8131, network_mode="service:gateway"),
+        "films": server(8132, network_mode="service:gateway"),
+        "music": server(8133, 12, network_mode="bridge", ports=["8133:8133"], environment={"AT": "$RPIOMEGA_DOMAIN"}),
+    }
+
+    def deployed():
+        app.deploy()
+        return record_store.parse(app.host.path(record_store.path(layout.SECRETS, app.name)).read_text())
+
+    first = deployed()
+    ports = {name: (page.service, page.port) for name, page in first.pages.items()}
+    assert ports == {"books": ("books", 8131), "films": ("films", 8132), "music": ("music", 8133)}
+    assert [entry["name"] for entry in first.routes.entries] == list(ports)
+    assert app.run("echo $AT", "music") == "local"
+    second = deployed()
+    assert (second.version.id, second.routes) == (first.version.id, first.routes)
 
 
 # The image's RELEASE names the fault: "no-tcp", "no-udp", or "mute", which reads queries and never answers.

@@ -58,13 +58,29 @@ def through_ingress(respond):
         ({"/": redirection("/login"), "/login": "HTTP/1.0 500 Error"}, False),
         ({"/": redirection("http://localhost:2368/")}, False),
         ({"/": redirection("/é ?a=1"), "/%C3%A9%20?a=1": PAGE}, True),
-        ({"/": redirection("http://shop.local:1/")}, True),  # it is not followed
+        ({"/": redirection("http://shop.local:1/")}, False),
+        ({"/": redirection("http://login.local:1/")}, True),  # it is not followed
         ({"/": "HTTP/1.0 400 Bad Request\r\nSec-WebSocket-Version: 13"}, True),
         ({"/": "HTTP/1.0 401 Unauthorized"}, True),
     ],
 )
 def test_a_url_works_if_a_browser_gets_the_app(responses, works):
     assert through_ingress(lambda request: responses[request.path]).works == works
+
+
+@pytest.mark.parametrize(("scheme", "works"), [("http", True), ("https", False)])
+def test_a_redirection_to_an_open_port_of_the_same_name_works_if_that_speaks_its_protocol(scheme, works):
+    requests = []
+    with serving(requests.append) as port:
+        assert through_ingress(lambda _: redirection(f"{scheme}://shop.local:{port}/")).works == works
+    assert not requests
+
+
+def test_the_ports_of_an_app_with_its_own_address_are_tried_there(monkeypatch):
+    monkeypatch.setattr(urls, "request", lambda _, address: urls.Answer(True, "no", address != "192.0.2.53"))
+    labels = {"traefik.http.routers.a.rule": "Host(`shop.local`)"}
+    specs = {"plain": {"Labels": labels}, "own": {"Labels": {**labels, "rpiomega.address": "192.0.2.53"}}}
+    assert urls.probe(specs, "192.0.2.9") == {"plain": "https://shop.local: no", "own": ""}
 
 
 def test_a_redirection_that_sets_a_cookie_is_no_loop():

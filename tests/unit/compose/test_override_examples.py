@@ -20,6 +20,7 @@ def test_an_override_is_found_beside_docker_compose_yml_and_names_its_app(path, 
     shutil.copy(path, tmp_path)
     monkeypatch.chdir(tmp_path)
     project = compose.load(name="upstream", environment={"PATH": os.environ["PATH"]})
+    assert not project.notes
     assert app.convert(project).problems == []
     assert [route["name"] for route in ingress.Routes(project, {}).extension] == [path.parent.name]
 

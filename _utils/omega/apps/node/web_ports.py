@@ -21,6 +21,7 @@ ANY_PORT = 0  # as the port of a target: each one on which its service listens
 IDLE_LOAD = 0.1
 IDLE_TIME = 15.0
 GRACE_TIME = 3.0  # seconds for further ports to open, after the first one that serves a page
+SERVICE_GRACE_TIME = 60.0  # instead, while another service has not answered on any port
 PAUSE = 1.0  # seconds
 
 
@@ -72,14 +73,36 @@ class _Search:
             attempts = {target: pool.submit(identify, target, address) for target, address in addresses.items()}
         for target, attempt in attempts.items():
             with contextlib.suppress(NotYet):
-                self._results[target] = attempt.result()
+                port = attempt.result()
+                self._results[target] = port if port and self._is_own(port) else None
 
         if all(target in self._results for target in self._targets):
             return True
         if any(port.is_page for port in self.found):
             self._page_found_at = self._page_found_at or time.monotonic()
-            return time.monotonic() - self._page_found_at >= GRACE_TIME
+            waited = time.monotonic() - self._page_found_at
+            if not self._awaits_service():
+                return waited >= GRACE_TIME
+            if waited >= SERVICE_GRACE_TIME:
+                return True
         return self._is_idle()
+
+    def _is_own(self, port: WebPort) -> bool:
+        """Return whether a port belongs to its service, and not to another one in the same network namespace."""
+        owner = self._version.endpoint(port.service)[0]
+        if sum(self._version.endpoint(name)[0] == owner for name in self._version.services) == 1:
+            return True
+        own = [item for item in self._app.containers() if item["Labels"][SERVICE_LABEL] == port.service]
+        return any(port.port in sockets.listening_ports(item["Id"]) for item in own)
+
+    def _awaits_service(self) -> bool:
+        """Return whether a service that the LAN can reach has no result yet: it may have a page of its own."""
+        answered = {target.service for target in self._results}
+        for target in self._targets:
+            is_exposed = target.port != ANY_PORT or self._version.endpoint(target.service)[1] == "host"
+            if is_exposed and target.service not in answered:
+                return True
+        return False
 
     def _new_ports(self) -> dict[Forward, str]:
         """Return {port without a result: the address of its container}."""

@@ -41,7 +41,8 @@ class CommonRecord:
     :param source: the path of the project's first file on the workstation
     :param images: {image as the project names it: the same with its digest}, without those that were built
     :param ingress_option: the last value of `deploy --ingress`
-    :param web_port: the port to which `deploy` has given a name
+    :param web_port: the port to which `deploy` has given the name of the app or stack
+    :param pages: {name without .local: port} of the other pages that it has named
     :param permissions: what the owner has allowed; see rpiomega.apps.permissions
     """
 
@@ -53,6 +54,7 @@ class CommonRecord:
     ingress_option: str = ""
     web_port: Optional[WebPort] = None
     permissions: dict[str, str] = field(default_factory=dict)
+    pages: dict[str, WebPort] = field(default_factory=dict)
 
     def to_text(self) -> str:
         """Return the record as JSON. It travels as one string, which Salt neither merges nor converts."""

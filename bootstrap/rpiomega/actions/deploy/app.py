@@ -10,6 +10,7 @@ from typing import Any
 
 from omega.apps import memory
 from omega.apps.memory import MemoryDemand
+from omega.apps.naming import host_name
 from omega.apps.node import preflight
 from omega.apps.node.address import claims
 from omega.apps.node.images.images import ImageFacts
@@ -45,6 +46,7 @@ from rpiomega.actions.deploy.consent import PermissionRequest
 from rpiomega.actions.deploy.lock import DeploymentLock
 from rpiomega.actions.deploy.name_search import PortSearch
 from rpiomega.actions.deploy.upload import PendingUpload, send_files
+from rpiomega.actions.overview import read_swarm_with_new_apps
 from rpiomega.apps import address, compose, ingress
 from rpiomega.apps import app as apps
 from rpiomega.apps.compose import OFF, Project
@@ -153,8 +155,9 @@ class AppDeployment:
         facts = replace(facts, upload=functools.partial(send_files, self.session))
         facts = with_proposal(cluster, replace(facts, with_backup=not request.no_backup))
         facts = with_removed(cluster, facts)
-        if name_plan.candidates:
-            facts = replace(facts, name_search=PortSearch(name_plan, self._with_routes, self.session.yes))
+        if name_plan.needs_search:
+            search = PortSearch(name_plan, self._with_routes, self.session.yes, self._read_taken_names)
+            facts = replace(facts, name_search=search)
         self.facts = facts
         return True
 
@@ -267,6 +270,13 @@ class AppDeployment:
 
         version = replace(version, forwards=routes.forwards)
         return replace(record, version=version, routes=AppRoutes(routes.labels, routes.extension))
+
+    def _read_taken_names(self) -> set[str]:
+        """Return the names that others have now, and those of the other apps, even the ones about to be deployed."""
+        swarm = read_swarm_with_new_apps(self.session)
+        others = [service.state for service in swarm.services.values() if service.state.stack != self.project.name]
+        hosts = {host.removesuffix(".local") for state in others for host in state.hosts}
+        return hosts | {host_name(name) for name in {*swarm.apps, *swarm.stacks} - {self.project.name}}
 
     def _notes(self, node: str, report: NodeReport) -> Iterator[str]:
         sources = self.converted.sources

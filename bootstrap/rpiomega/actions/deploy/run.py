@@ -29,7 +29,7 @@ from rpiomega.actions.deploy.app import DeployRequest
 from rpiomega.actions.deploy.cluster import SshCluster
 from rpiomega.actions.deploy.consent import PermissionRequest
 from rpiomega.actions.overview import SwarmOverview
-from rpiomega.apps import address, compose, ingress, names, permissions, stack
+from rpiomega.apps import address, compose, container_tools, ingress, names, permissions, stack, url_variables
 from rpiomega.apps.app import Conversion
 from rpiomega.apps.app import convert as convert_app
 from rpiomega.apps.compose import Project
@@ -66,6 +66,8 @@ def prepare(
     previous_app = recorded_apps.get(name)
     cluster = SshCluster(session)
     swarm = cluster.swarm
+    project = url_variables.resolve(project, session.site, _ingress_option(request, previous))
+    project = replace(project, notes=[*project.notes, *container_tools.notes(project)])
     kind = _choose_kind(session, project, swarm, previous, request.kind)
     record = _new_record(project, request, previous)
     if not _may_replace(session, swarm, name, record.source, previous):
@@ -94,7 +96,7 @@ def prepare(
     if not session.site.ingress.domain and any(permission.startswith(PUBLIC_PERMISSION) for permission in wanted):
         session.warn("warning: without ingress.domain, guests cannot resolve a public route (`rpiomega help public`)")
 
-    record = replace(record, web_port=name_plan.port, permissions=wanted)
+    record = replace(record, web_port=name_plan.port, pages=name_plan.pages, permissions=wanted)
     if not name_plan.candidates:  # otherwise the option may still turn out to be wrong
         record = replace(record, ingress_option=_ingress_option(request, previous))
     auto_update = wants_auto_update(request.update, project.update, previous_app)
@@ -239,6 +241,7 @@ def _plan_name(
     facts = names.NameFacts(
         option,
         remembered=previous.web_port if previous else None,
+        pages=previous.pages if previous else {},
         taken=_taken_names(swarm, project.name),
         domain=site.ingress.domain,
         is_stack=kind == STACK,
