@@ -271,14 +271,22 @@ def _plan_app_name(project: Project, facts: NameFacts) -> NamePlan:
             hint = "add `--ingress NAME`, publish another port, or choose a worker with --node"
             raise BadInput("ports 80 and 443 of the managers belong to the ingress", hint)
         return NamePlan(project)
-    own = own_names(project, facts.domain)
-    unnamed = [key for key in project.services if not ingress.is_routed(project, key)]
-    keeps_name = facts.remembered and facts.remembered.service in unnamed
-    if name in own or (own and not option.name and not keeps_name):
-        return NamePlan(project)
-    if facts.pages and not (option.name or displaced or facts.remembered):
+    if not _wants_app_name(project, facts, name, displaced):
         return NamePlan(project)
     return _plan_route(project, facts, name, candidates, displaced)
+
+
+def _wants_app_name(project: Project, facts: NameFacts, name: str, displaced: list[NameCandidate]) -> bool:
+    """Return whether a project is to get `name`. One that has other names gets it only for a reason."""
+    own = own_names(project, facts.domain)
+    if name in own:
+        return False
+    if facts.option.name:
+        return True
+    remembered = facts.remembered
+    if remembered and not (remembered.service in project.services and ingress.is_routed(project, remembered.service)):
+        return True
+    return not own and bool(displaced or not facts.pages)
 
 
 def _plan_route(
