@@ -11,12 +11,14 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-EXTENSION = "x-ingress"  # of a service: a route, or a list of routes
+EXTENSION = "x-ingress"  # of a service: a route, a list of routes, or NONE
+NONE = "none"  # `deploy` must not give the service a name
 HINT = f"write `{EXTENSION}: {{name: shop, port: 8000}}`"
 # From salt/ingress: a servers transport, and the header of each response that a router has handled.
 SELF_SIGNED, ROUTED_HEADER = "rpiomega-self-signed@file", "X-Rpiomega-Routed"
 # Traefik's networks: for services that were created by hand, for the supervisors of apps, and one for each stack.
 NETWORK, APPS_NETWORK, STACK_NETWORK_PREFIX = "traefik-public", "rpiomega-apps", "rpiomega-route-"
+ADDRESS_LABEL = "rpiomega.address"  # see omega.apps.naming
 INGRESS_STACK = "rpiomega-ingress"  # `ingress.stack` in salt/rpiomega/defaults.yaml
 HTTP, HTTPS = "web", "websecure"  # the entry points for clients at home or on a VPN
 ENTRY_POINTS = {HTTP: HTTP, HTTPS: HTTPS, "http": HTTP, "https": HTTPS, "web-secure": HTTPS, "secure": HTTPS}
@@ -56,6 +58,8 @@ class _Router:
 
 def entries(extension: Any) -> list[Any]:
     """Return the routes in the value of an `x-ingress`, unchecked."""
+    if extension == NONE:
+        return []
     return extension if isinstance(extension, list) else [extension]
 
 
