@@ -21,12 +21,16 @@ MAX_EXTRA_PASSES = 3
 
 @dataclass
 class Copier:
-    """Copies the directory `path` of the node `source` to the directory `staging` on the node `target`."""
+    """Copies the directory `path` of the node `source` to the directory `staging` on the node `target`.
+
+    :param label: what the progress calls it; by default its path
+    """
 
     path: str
     source: str
     target: str
     staging: str
+    label: str = ""
     _last_pass: int | None = field(default=None, init=False)  # its start, by the source's clock
 
     def copy_live(self, cluster: Cluster) -> None:
@@ -54,7 +58,7 @@ class Copier:
             checksum = self._compare(cluster, changes.files)
             summary = f"final copy of {units.count(checksum.files, 'file')} ({units.size(checksum.bytes)}) verified"
         seconds = time.monotonic() - started
-        cluster.say(f"{self.path}: {summary}: {units.size(sent)} sent, {seconds:.1f} s")
+        cluster.say(f"{self.label or self.path}: {summary}: {units.size(sent)} sent, {seconds:.1f} s")
         return seconds
 
     def _compare(self, cluster: Cluster, changed: list[str]) -> Checksum:

@@ -40,11 +40,13 @@ class Transfer:
     """
     A file or directory of the old host, and its `place` on the node, without links.
 
+    :param label: its name for the owner
     :param may_change: False for the project's configuration, which is copied before the original stops
     """
 
     origin: str
     place: str
+    label: str
     is_file: bool = False
     may_change: bool = True
 
@@ -115,7 +117,9 @@ class CopyAhead(Operation):
         self.incoming = incoming.id
         self.places = {transfer: incoming.place_of(transfer.place) for transfer in newcomer.transfers}
         for transfer, place in self.places.items():
-            self._copiers[transfer] = Copier(transfer.origin, self.host, self.node, place)
+            self._copiers[transfer] = Copier(
+                transfer.origin, self.host, self.node, place, f"{newcomer.name}: {transfer.label}"
+            )
             if not transfer.may_change:
                 self.copy_rest(cluster, transfer)
             elif not transfer.is_file:

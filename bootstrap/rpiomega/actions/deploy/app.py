@@ -185,7 +185,7 @@ class AppDeployment:
 
     def run_imported(self) -> None:
         """Like `run`, for an app that an import has started. Nothing is undone, and its new names need not work."""
-        plan = plan_deploy(self.facts)
+        plan = plan_deploy(replace(self.facts, started=None))
         for operation in (*plan.operations, *plan.follow_up):
             try:
                 operation.run(self.cluster)

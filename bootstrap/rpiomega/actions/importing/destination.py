@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 
 from omega.apps import naming
 from omega.apps.node.checkpoints import proposals, store
@@ -161,9 +162,11 @@ class Destination:
             if item.place == IN_FOLDER:
                 for path in _paths_in_folder(item, version):
                     place = real_folder + path.removeprefix(folder)
-                    transfers.append(Transfer(item.origin, place, item.is_file, may_change=item.is_writable))
+                    transfers.append(
+                        Transfer(item.origin, place, item.label, item.is_file, may_change=item.is_writable)
+                    )
             elif item.fate == COPIED and (place := self._new_place(item)):
-                transfers.append(Transfer(item.origin, place, item.is_file))
+                transfers.append(Transfer(item.origin, place, item.label, item.is_file))
                 trees.append(Tree(place).without([f"{place}/{naming.KEPT_ON_DISK}", f"{place}/lost+found"]))
         leftovers = [tree for tree in trees if tree.path == real_folder or self._is_leftover(tree.path)]
         handover = candidate.original.handover
@@ -208,5 +211,5 @@ def without_nested(transfers: Sequence[Transfer]) -> list[Transfer]:
     for place in outermost(transfer.place for transfer in transfers):
         outer = next(transfer for transfer in transfers if transfer.place == place)
         may_change = any(transfer.may_change for transfer in transfers if within(transfer.place, place))
-        result.append(Transfer(outer.origin, place, outer.is_file, may_change))
+        result.append(replace(outer, may_change=may_change))
     return result

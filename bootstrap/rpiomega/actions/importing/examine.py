@@ -49,16 +49,30 @@ class ImportRequest:
 
 
 @dataclass
-class _Silent(Session):
-    """A dry run, whose output is kept in `lines`."""
+class _Muted(Session):
+    """A session that asks nothing, and keeps its output in `lines` until `is_muted` ends."""
 
     lines: list[str] = field(default_factory=list)
+    is_muted: bool = True
+
+    @classmethod
+    def of(cls, session: Session, site_folder: Path, dry_run: bool) -> _Muted:
+        """Return one with the site and the connections of a session, as if its site file were in `site_folder`."""
+        muted = cls(site_folder / session.site_file.name, wait=session.wait, dry_run=dry_run, yes=True)
+        vars(muted).update(site=session.site, pool=session.pool, log_folder=session.log_folder)
+        return muted
 
     def say(self, *lines: str) -> None:
-        self.lines += lines
+        if self.is_muted:
+            self.lines += lines
+        else:
+            super().say(*lines)
 
     def warn(self, *lines: str) -> None:
-        self.lines += lines
+        if self.is_muted:
+            self.lines += lines
+        else:
+            super().warn(*lines)
 
 
 class Examination:
@@ -211,13 +225,12 @@ class Examination:
 
     def _preview_deployment(self, candidate: Candidate) -> None:
         session = self.cluster.session
-        silent = _Silent(self._site_folder / session.site_file.name, wait=session.wait, dry_run=True)
-        vars(silent).update(site=session.site, pool=session.pool, log_folder=session.log_folder)
-        deployment = self.prepare(silent, candidate, DeploymentLock(candidate.name))
+        muted = _Muted.of(session, self._site_folder, dry_run=True)
+        deployment = self._prepare(muted, candidate, DeploymentLock(candidate.name))
         candidate.record = deployment.facts.record
         domain = session.site.ingress.domain
         candidate.names = [f"{name}.{domain or 'local'}" for name in names.likely_names(deployment.name_plan, domain)]
-        for line in silent.lines:
+        for line in muted.lines:
             if line.startswith(("note: ", "warning: ", "without --dry-run")):
                 candidate.notes.append(line.removeprefix("note: "))
         candidate.notes += [f"service {name} is built again from its Dockerfile" for name in deployment.builds.specs]
@@ -249,8 +262,20 @@ class Examination:
 
     # -- the deployment ------------------------------------------------------------------------------------
 
-    def prepare(self, session: Session, candidate: Candidate, lock: DeploymentLock) -> AppDeployment:
-        """Return `run.prepare` for a candidate's `project`, with the images of its original. It asks nothing."""
+    def prepare(self, candidate: Candidate, lock: DeploymentLock) -> AppDeployment:
+        """Pull or build the images of a candidate's `project`, and return its deployment. It asks nothing."""
+        session = self.cluster.session
+        muted = _Muted.of(session, session.site_file.parent, dry_run=False)
+        session.say(f"getting the images of {candidate.name} on {candidate.node}")
+        try:
+            return self._prepare(muted, candidate, lock)
+        except Failure:
+            session.say(*muted.lines)  # such as those of a build
+            raise
+        finally:
+            muted.is_muted = False
+
+    def _prepare(self, session: Session, candidate: Candidate, lock: DeploymentLock) -> AppDeployment:
         assert candidate.project
         project = _without_pull_policies(candidate.project)
         pins, must_build = self._choose_images(candidate, project)

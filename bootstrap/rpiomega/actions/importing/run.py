@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import copy
 import tempfile
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
@@ -144,15 +143,13 @@ def _import_group(examination: Examination, group: Group) -> None:
     session = cluster.session
     timeout = examination.request.timeout
     node = group[0].node
-    answered = copy.copy(session)  # the owner has seen the table
-    answered.yes = True
     with contextlib.ExitStack() as stack:
         names = sorted(candidate.name for candidate in group)
         locks = {name: stack.enter_context(lock.hold(session, name, timeout)) for name in names}
         deployments = {}
         for candidate in group:
             _write_files(session, candidate)
-            deployments[candidate.name] = examination.prepare(answered, candidate, locks[candidate.name])
+            deployments[candidate.name] = examination.prepare(candidate, locks[candidate.name])
 
         destination = Destination(cluster, examination.host, node, group)
         if problems := destination.problems():  # the groups before it have taken space
