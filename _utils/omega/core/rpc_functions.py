@@ -80,6 +80,7 @@ FUNCTIONS = (
     "omega.apps.records.record_store.save_earlier",
     "omega.apps.records.source_store.clear_digest",
     "omega.apps.records.source_store.read",
+    "omega.apps.records.source_store.read_names",
     "omega.apps.records.source_store.read_summary",
     "omega.apps.records.source_store.save",
     "omega.master.unattended.notices.send",

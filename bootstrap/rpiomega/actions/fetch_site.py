@@ -13,6 +13,7 @@ from ipaddress import IPv4Address
 from pathlib import Path
 
 from omega.core import files
+from rpiomega.actions.fetch_apps import fetch_apps
 from rpiomega.cloud import inventory
 from rpiomega.errors import Refused
 from rpiomega.node.steps.formula import SITE_FILES, WIFI_SECRET
@@ -71,6 +72,9 @@ def fetch_site(session: Session, request: FetchRequest) -> str:
         paths = _fetch_files(session, master, site, text)
         paths[document.IDENTITY] = own_users.identity
         paths[document.KNOWN_HOSTS] = own_users.known_hosts if path.exists() else KNOWN_HOSTS
+        own = files.read(str(path)) or ""
+        keeps_own = document.APPS in document.settings(own) and document.same_settings(own, text)
+        text = fetch_apps(session, Node(master), own if keeps_own else text, keeps_own)
         _write_site_file(session, document.with_values(text, paths))
         selection.register(name, path, NAME_TAKEN_HINT)
 

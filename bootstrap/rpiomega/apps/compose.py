@@ -26,6 +26,7 @@ from omega.apps.records import record_store
 from omega.core import compose_file, process, service_data
 from rpiomega.apps import inputs
 from rpiomega.errors import BadInput
+from rpiomega.site import selection
 
 DEFAULT_FILES = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
 # Compose takes the first that exists, whichever name the main file has.
@@ -122,11 +123,7 @@ class Project:
 
     def site_path(self, path: Path) -> str:
         """Return a path relative to the site folder; "" unless both it and the project are in there."""
-        absolute = Path(os.path.abspath(path))
-        for folder in reversed((absolute, *absolute.parents)):  # a link may lead to the site folder
-            if self.site_folder and folder.resolve() == self.site_folder:
-                return str(absolute.relative_to(folder))
-        return ""
+        return selection.relative_path(self.site_folder, path) if self.site_folder else ""
 
     def local_path(self, source: str) -> Path | None:
         """Return the workstation's path that a mount's source means; None if it means a path of the node."""
@@ -166,7 +163,7 @@ def load(
     """
     implicit_files = []
     if not files:
-        files = _default_files(environment)
+        files = default_files(environment)
         implicit_files = [path.absolute() for path in files[1:]]
     command = _config_command(files, name, env_files, profiles)
     source = ", ".join(map(str, files))
@@ -469,7 +466,13 @@ def _program() -> list[str]:
     raise BadInput("this machine has no Docker Compose 2 or later, which reads the Compose files", hint)
 
 
-def _default_files(environment: Mapping[str, str]) -> list[Path]:
+def has_default_files() -> bool:
+    """Return whether Compose would find a project in the working directory."""
+    is_named = os.environ.get("COMPOSE_FILE") or _read_env_file(Path(".env"), interpolate=False).get("COMPOSE_FILE")
+    return bool(is_named) or any(map(os.path.isfile, DEFAULT_FILES))
+
+
+def default_files(environment: Mapping[str, str]) -> list[Path]:
     """Return the files that Compose would choose. They are passed to it, so that it reads no others."""
     if names := environment.get("COMPOSE_FILE") or _read_env_file(Path(".env"), interpolate=True).get("COMPOSE_FILE"):
         files = [Path(name) for name in names.split(":")]

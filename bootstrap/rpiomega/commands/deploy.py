@@ -11,7 +11,7 @@ import click
 from omega.core import rfc3339
 from omega.plans.rollback import RollbackRequest
 from omega.plans.update import UpdateOptions
-from rpiomega.actions.deploy import lifecycle, run
+from rpiomega.actions.deploy import lifecycle, listed, run
 from rpiomega.actions.deploy.app import DeployRequest
 from rpiomega.apps import compose
 from rpiomega.commands import options
@@ -64,6 +64,7 @@ class _DeployCommand(options.SectionedCommand):
 @click.option("--pull", is_flag=True, help="Use the images that the tags name now, also as the base of builds.")
 @click.option("--build", is_flag=True, help="Build each service that has `build`, even if a registry has its `image`.")
 @click.option("--with-registry-auth", is_flag=True, help="Pull with root's `docker login` of the manager.")
+@click.option("--ignore-missing", is_flag=True, help="Go on without a file or variable that the last deployment had.")
 @_no_backup
 @_new_data_path
 @_retry
@@ -88,12 +89,15 @@ def deploy(
 
     Asks before a project gets more than its own folder and containers, such as a path of the node. --yes does not
     answer that question.
+
+    A project in the site folder gets an entry under `apps` in the site file, with your answers. In the site folder,
+    or where there is no Compose file, the command deploys the listed apps that have changed, or the one of --name.
     """
     if given["address"] and not compose.is_address(given["address"]):
         raise click.BadParameter("use an address such as 192.168.1.53, or off", param_hint="--address")
     given["node"] = given["node"] and session.select_one(given["node"])
     request = DeployRequest(**{key: value for key, value in given.items() if value})
-    run.deploy(session, compose.load(files, name, env_files, profiles), request)
+    listed.deploy(session, listed.ProjectArguments(files, name, env_files, profiles), request)
 
 
 @options.command()

@@ -69,8 +69,8 @@ def add(
 
     PATH is the site's folder, such as a clone of your repository, or its site file. Default: the current folder.
 
-    With --from, first fetch the site file, the files that it names and the nodes' host keys into PATH. USER is pi,
-    unless PATH has a site file. See `rpiomega help admins`.
+    With --from, first fetch the site file, the files that it names, the listed apps and the nodes' host keys into PATH.
+    USER is pi, unless PATH has a site file. See `rpiomega help admins`.
     """
     if name and not selection.NAME.fullmatch(name):
         raise click.BadParameter("use letters, digits and hyphens", param_hint="--name")

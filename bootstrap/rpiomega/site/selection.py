@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import fnmatch
 import json
+import os
 import re
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -120,11 +121,20 @@ def ignore_in_git(folder: Path, patterns: tuple[str, ...] = SECRET_FILES) -> Non
             print("# Secrets of rpiomega", *missing, sep="\n", file=stream)
 
 
+def relative_path(folder: Path, path: Path) -> str:
+    """Return a path relative to a site's folder, which is given without links; "" for a path outside of it."""
+    absolute = Path(os.path.abspath(path))
+    for parent in reversed((absolute, *absolute.parents)):  # a link may lead to the folder
+        if Path(os.path.realpath(parent)) == folder:
+            return str(absolute.relative_to(parent))
+    return ""
+
+
 def has_own_secrets(folder: Path, path: Path) -> bool:
     """Return whether a path is a site's folder, or one of the site's secrets in it, such as the recovery kit."""
     if not path.is_relative_to(folder):
         return False
-    patterns = [pattern.strip("/") for pattern in (*SECRET_FILES, FETCHED) if pattern != ".env"]
+    patterns = [pattern.strip("/") for pattern in (*SECRET_FILES, FETCHED, ".git") if pattern != ".env"]
     return path == folder or any(fnmatch.fnmatch(path.relative_to(folder).parts[0], pattern) for pattern in patterns)
 
 

@@ -10,7 +10,7 @@ import contextlib
 import glob
 import json
 import os
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from typing import Optional
 
 from omega.apps.records import record_store
@@ -28,10 +28,12 @@ class SourceSummary:
 
     :param digest: of the files and the owner's answers; "" from the start of a deployment until its success
     :param required: the paths in the site folder without which the project would deploy with something empty
+    :param variables: likewise, the variables of the shell
     """
 
     digest: str = ""
     required: list[str] = field(default_factory=list)
+    variables: list[str] = field(default_factory=list)
 
 
 def save(secrets: str, name: str, text: str, summary: SourceSummary) -> bool:
@@ -53,6 +55,11 @@ def read(secrets: str, name: str) -> Optional[str]:
     return files.read(record_store.history_path(secrets, name, _FILES))
 
 
+def read_names(secrets: str) -> list[str]:
+    """Return the deployed apps and stacks."""
+    return list(record_store.read_all(secrets))
+
+
 def read_summary(secrets: str, name: str) -> SourceSummary:
     """Return the summary of a project; an empty one if it has none, or a damaged one."""
     text = files.read(record_store.history_path(secrets, name, _SUMMARY)) or "{}"
@@ -66,7 +73,7 @@ def clear_digest(secrets: str, name: str) -> None:
     """Make every copy of a project count as changed. A deployment that fails may still leave its version running."""
     summary = read_summary(secrets, name)
     if summary.digest:
-        _write_summary(secrets, name, SourceSummary("", summary.required))
+        _write_summary(secrets, name, replace(summary, digest=""))
 
 
 def _write_summary(secrets: str, name: str, summary: SourceSummary) -> None:

@@ -20,7 +20,7 @@ from omega.plans.rollback import ListedVersion, RollbackRequest, gather_rollback
 from omega.plans.update import UpdateFacts, UpdateOptions, gather_app, gather_stack, plan_update
 from rpiomega.actions import backup
 from rpiomega.actions.build import collect_images
-from rpiomega.actions.deploy import lock, records
+from rpiomega.actions.deploy import listing, lock, records
 from rpiomega.actions.deploy.cluster import SshCluster
 from rpiomega.errors import BadInput, CallError, ChecksFailed
 from rpiomega.remote.session import Session
@@ -104,7 +104,8 @@ def move(session: Session, name: str, target: str, timeout: int) -> None:
             cluster.execute(plan)
             return
     with cluster.lock(name, timeout):
-        cluster.execute(move_plan.prepare(cluster, name, target, timeout))
+        if cluster.execute(move_plan.prepare(cluster, name, target, timeout)):
+            listing.record_move(session, name, target)
 
 
 def remove(session: Session, name: str, timeout: int, with_data: bool) -> None:
@@ -120,6 +121,7 @@ def remove(session: Session, name: str, timeout: int, with_data: bool) -> None:
     with cluster.lock(name, timeout):
         plan = plan_removal(_removal_facts(cluster, name, with_data), with_data, timeout)
         if cluster.execute(plan):
+            listing.forget(session, name)
             collect_images(session, name, {})
 
 

@@ -51,7 +51,8 @@ def load(session: Session, name: str, entry: ListedApp) -> Project:
     :raises BadInput: a file is missing; or as `compose.load`
     """
     folder = site_folder(session)
-    refuse_missing(session, name, [path for path in (*entry.files, *entry.env_files) if not (folder / path).is_file()])
+    missing = [path for path in (*entry.files, *entry.env_files) if not (folder / path).is_file()]
+    _refuse_missing(session, name, missing, f"or correct apps.{name} in the site file")
     paths = [folder / path for path in entry.files]
     env_files = [folder / path for path in entry.env_files]
     if env_files == [paths[0].parent / ".env"]:  # the project's own file, whose link needs a permission
@@ -59,29 +60,36 @@ def load(session: Session, name: str, entry: ListedApp) -> Project:
     environment = {**os.environ, **entry.variables, "PWD": str(paths[0].parent)}
     if name in session.site.apps:
         environment.pop("COMPOSE_PROFILES", None)
-    return located(session, compose.load(paths, name, env_files, entry.profiles, environment))
+    project = compose.load(paths, name, env_files, entry.profiles, environment)
+    overrides = [path for path in paths[1:] if path.parent == project.folder and path.name in compose.OVERRIDE_FILES]
+    project.inputs.extend(overrides)  # likewise
+    return located(session, project)
 
 
-def refuse_missing(session: Session, name: str, paths: Sequence[str], alternative: str = "") -> None:
-    """Raise BadInput if this checkout lacks any `paths` of an app. `alternative`: for files that were removed."""
-    if paths:
-        fetch = f"run `rpiomega site add --from {session.site.master.address}` in {site_folder(session)}"
-        hint = f"to fetch the master's copies, {fetch}; {alternative or f'or correct apps.{name} in the site file'}"
-        raise BadInput(f"{name} needs {', '.join(paths)}, which this site folder lacks", hint)
+def require_complete(session: Session, project: Project) -> None:
+    """Raise BadInput if a project in the site folder still uses something of its last deployment that is missing here.
 
-
-def require_complete(session: Session, project: Project, summary: SourceSummary) -> None:
-    """Raise BadInput if a `located` project still uses a file of its last deployment that this checkout lacks.
-
-    Compose would take a missing .env for empty passwords, and a missing mount for an empty directory.
+    Compose would take a missing .env or variable for empty passwords, and a missing mount for an empty directory.
     """
+    if not located(session, project).site_folder:
+        return
     folder = site_folder(session)
+    summary = read_summary(session, project.name)
+    alternative = "if it is no longer needed, add --ignore-missing"
     mounted = [project.local_path(source) for source, _ in project.bind_mounts]
     used = [path for path in (*sources.roots_of(project), *mounted) if path]
-    if project.site_folder:
-        missing = [path for path in summary.required if not os.path.exists(folder / path)]
-        missing = [path for path in missing if any(map((folder / path).is_relative_to, used))]
-        refuse_missing(session, project.name, missing, "if you have removed that on purpose, add --ignore-missing")
+    missing = [path for path in summary.required if not os.path.exists(folder / path)]
+    missing = [path for path in missing if any(map((folder / path).is_relative_to, used))]
+    _refuse_missing(session, project.name, missing, alternative)
+    if unset := [name for name in summary.variables if name not in project.variables]:
+        cause = f"{project.name} was deployed with {', '.join(unset)} from the shell, which this shell lacks"
+        raise BadInput(cause, f"set it there, or in .env; {alternative}")
+
+
+def _refuse_missing(session: Session, name: str, paths: Sequence[str], alternative: str) -> None:
+    if paths:
+        fetch = f"run `rpiomega site add --from {session.site.master.address}` in {site_folder(session)}"
+        raise BadInput(f"{name} needs {', '.join(paths)}, which this site folder lacks", f"{fetch}; {alternative}")
 
 
 def read_summary(session: Session, name: str) -> SourceSummary:
@@ -108,6 +116,8 @@ def with_answers(
         allowed = [key for key in allowed if key not in previous.permissions or key.startswith(OF_WORKSTATION)]
     # A move or a failover may have taken the app elsewhere.
     first_node = session.select_one(entry.node) if entry.node and not (previous or request.node) else ""
+    has_new_key = isinstance(previous, AppRecord) and previous.update_key != project.update  # the later choice
+    listed_update = None if has_new_key else entry.update
     return replace(
         request,
         kind=request.kind or entry.kind or "",
@@ -115,7 +125,7 @@ def with_answers(
         ingress=request.ingress or entry.ingress,
         address=request.address or entry.address,
         replicate=request.replicate or entry.replicate or "",
-        update=request.update or entry.update or "",
+        update=request.update or listed_update or "",
         with_registry_auth=request.with_registry_auth or entry.with_registry_auth,
         allow=(*request.allow, *allowed),
     )
@@ -153,7 +163,8 @@ def remember(session: Session, project: Project) -> None:
         session.say(f"note: the master keeps no copy of {', '.join(stored.omitted)} (`rpiomega help site-folder`)")
     stored = replace(stored, entry=entry.model_dump_json(), position=list(session.site.apps).index(name))
     required = {project.site_path(path) for path in (*secrets, *sources.roots_of(project)) if _has_content(path)}
-    stored_sources.save(session, name, stored, SourceSummary(digest(project, entry), sorted(required - {""})))
+    summary = SourceSummary(digest(project, entry), sorted(required - {""}), project.shell_variables)
+    stored_sources.save(session, name, stored, summary)
 
 
 def record_move(session: Session, name: str, node: str) -> None:
@@ -188,7 +199,9 @@ def _entry(project: Project, record: DeploymentRecord, old: ListedApp | None) ->
         allow=list(record.permissions),
     )
     if not isinstance(record, AppRecord):
-        return entry.model_copy(update={"kind": "stack", "with_registry_auth": record.with_registry_auth})
+        update = _answer(OFF, project.update, None)
+        answers = {"kind": "stack", "update": update, "with_registry_auth": record.with_registry_auth}
+        return entry.model_copy(update=answers)
 
     old = old or entry
     answers = {

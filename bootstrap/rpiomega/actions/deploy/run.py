@@ -39,21 +39,25 @@ from rpiomega.remote.session import Session
 APP, STACK = "app", "stack"
 
 
-def deploy(session: Session, project: Project, request: DeployRequest) -> None:
+def deploy(session: Session, project: Project, request: DeployRequest) -> bool:
     """Deploy a project, and print its changes and URLs. A dry run prints the plan.
 
+    :return: False if the owner declines
     :raises BadInput: the project cannot run as it is, or lacks a permission
     :raises Refused: ``reserved_name``, ``other_kind``; ``not_deployed``: it was refused or rolled back; ``no_answer``:
         a URL does not work; or as `Builds.run` and `lock.hold`
     """
     records.require_own(session, project.name)
     with lock.hold(session, project.name, request.timeout) as deployment_lock:
+        if not request.ignore_missing:
+            listing.require_complete(session, project)
         deployment = prepare(session, project, request, deployment_lock)
         if deployment:
             listing.mark_as_changed(session, project.name)
             with _about(project):
                 deployment.run()
             listing.remember(session, project)
+    return deployment is not None
 
 
 def prepare(

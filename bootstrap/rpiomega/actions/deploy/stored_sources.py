@@ -100,4 +100,4 @@ def is_safe(path: str) -> bool:
     """Return whether a relative path stays below its directory, and is nothing that git would obey."""
     parts = path.lower().split("/")
     has_odd_part = any(part in ("", ".", "..") or part.startswith(".git") for part in parts)
-    return path.isprintable() and not has_odd_part
+    return path.isprintable() and not path.startswith("~") and not has_odd_part
