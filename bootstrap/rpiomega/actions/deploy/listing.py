@@ -151,13 +151,15 @@ def remember(session: Session, project: Project) -> None:
         stored_sources.save(session, name, stored_sources.collect(project), SourceSummary())
         return
 
+    gitignore = str(project.site_folder / ".gitignore")
+    ignored_before = files.read(gitignore)
     secrets = sources.keep_secrets_out_of_git(project.site_folder, project)
+    if files.read(gitignore) != ignored_before:
+        session.say(f"in .gitignore, as possible secrets: {', '.join(map(project.site_path, secrets))}")
     entry = _entry(project, record, entry_of(session, project))
     if entry != session.site.apps.get(name):
         _write(session, app_list.with_entry(session.site_file.read_text(encoding="utf-8"), name, entry))
         session.say(f"{session.site_file}: saved apps.{name}")
-        if secrets:
-            session.say(f"in .gitignore, as possible secrets: {', '.join(map(project.site_path, secrets))}")
     stored = stored_sources.collect(project)
     if stored.omitted:
         session.say(f"note: the master keeps no copy of {', '.join(stored.omitted)} (`rpiomega help site-folder`)")
