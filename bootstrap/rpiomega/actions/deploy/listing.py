@@ -110,25 +110,22 @@ def with_answers(
     entry = entry_of(session, project)
     if not entry:
         return request
+    listed = entry.model_dump(
+        include={"kind", "node", "ingress", "address", "replicate", "update", "with_registry_auth"}
+    )
+    if previous:  # a move or a failover may have taken the app elsewhere
+        del listed["node"]
+    if isinstance(previous, AppRecord) and previous.update_key != project.update:  # x-update is the later choice
+        del listed["update"]
+    answers = {key: value for key, value in listed.items() if value and not getattr(request, key)}
+    if "node" in answers:
+        session.select_one(answers["node"])  # it may have left the site
+
     allowed = entry.allow
     if previous and previous.source == project.origin:
         # The record passes these on, but unlike --allow not to a public route that has become wider.
         allowed = [key for key in allowed if key not in previous.permissions or key.startswith(OF_WORKSTATION)]
-    # A move or a failover may have taken the app elsewhere.
-    first_node = session.select_one(entry.node) if entry.node and not (previous or request.node) else ""
-    has_new_key = isinstance(previous, AppRecord) and previous.update_key != project.update  # the later choice
-    listed_update = None if has_new_key else entry.update
-    return replace(
-        request,
-        kind=request.kind or entry.kind or "",
-        node=request.node or first_node,
-        ingress=request.ingress or entry.ingress,
-        address=request.address or entry.address,
-        replicate=request.replicate or entry.replicate or "",
-        update=request.update or listed_update or "",
-        with_registry_auth=request.with_registry_auth or entry.with_registry_auth,
-        allow=(*request.allow, *allowed),
-    )
+    return replace(request, **answers, allow=(*request.allow, *allowed))
 
 
 def digest(project: Project, entry: ListedApp) -> str:
