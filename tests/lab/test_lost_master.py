@@ -112,6 +112,7 @@ def test_a_running_master_is_retired_and_replaced_without_losing_a_write(cluster
         cluster.must(*words, *(cluster.phrase if archive in words else answers.get(words[0], [])))
     cluster.new_cards(master)
     site = yaml.safe_load(cluster.lab.site_file.read_text())
+    site["rpiomega"].pop("apps", None)  # `site add --from` returns those
     cluster.lab.site_file.unlink()
     cluster.must(*replace, timeout=2400)
     assert yaml.safe_load(cluster.lab.site_file.read_text()) == site

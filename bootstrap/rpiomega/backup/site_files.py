@@ -11,8 +11,8 @@ from pathlib import Path
 
 from omega.core import files
 from rpiomega.node.steps.formula import WIFI_SECRET
-from rpiomega.site import selection
-from rpiomega.site.document import IDENTITY, KNOWN_HOSTS, flatten, named_files, settings, with_values
+from rpiomega.site import app_list, selection
+from rpiomega.site.document import APPS, IDENTITY, KNOWN_HOSTS, flatten, named_files, settings, with_values
 
 RESTORED = "restored"  # a folder beside the site file, for files that used to be outside the site file's folder
 
@@ -46,6 +46,10 @@ def restore(text: str, folder: Path, read_copy: ReadCopy, trusted: bool, say: Ca
         say(f"{key}: restored {path}")
     if trusted:
         return text
+    if names := list(settings(text).get(APPS, {})):  # outdated, and their permissions may name files of this machine
+        for name in names:
+            text = app_list.without_entry(text, name)
+        say("apps: when the master runs again, `rpiomega site add --from MASTER` returns the list and the projects")
     values = flatten(settings(text))
     identity = values.get(IDENTITY)
     known_hosts = values.get(KNOWN_HOSTS)

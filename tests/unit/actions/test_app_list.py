@@ -18,6 +18,7 @@ from rpiomega.actions.deploy import listing, lock, records, stored_sources
 from rpiomega.actions.deploy.app import DeployRequest
 from rpiomega.actions.fetch_apps import fetch_apps
 from rpiomega.apps import app, compose, sources
+from rpiomega.backup import site_files
 from rpiomega.commands import cli
 from rpiomega.errors import NodeError
 from rpiomega.node.steps.service_list import ServiceList, list_swarm_services
@@ -249,6 +250,7 @@ def test_a_master_cannot_give_a_project_the_files_of_the_workstation(home, tmp_p
     occupied = write(tmp_path / "occupied", {"apps/blog/diary": "private"})
     home.fetch(occupied, served)
     assert not entries(occupied) and not (occupied / "apps/blog/compose.yaml").exists()
+    assert site_files.restore(served, new, lambda key, name: b"", trusted=False, say=print) == SITE
 
 
 def test_a_project_beside_the_site_file_must_ask_for_the_recovery_kit(home):
