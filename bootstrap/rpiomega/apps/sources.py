@@ -26,9 +26,10 @@ _SECRET_TEXT = re.compile(
     "|".join(
         (
             r"PRIVATE KEY-----",
+            rf"define\(\W*\w*{_SECRET_NAME}\W",  # PHP
             r"\$(?:apr1|2[abxy]|argon2i?d?|[156])\$",  # a password's hash
             r"://[^\s/:@]*:[^\s/@$][^\s/@]*@",
-            rf"""{_SECRET_NAME}["']?[ \t]*(?:=>|[=,]|:(?![?+-]))[ \t]*["']?(?!{_NOT_LITERAL})[^\s"'#]""",
+            rf"""{_SECRET_NAME}["']?[ \t]*(?:=>|=|:(?![?+-]))[ \t]*["']?(?!{_NOT_LITERAL})[^\s"'#]""",
             rf"""(?:--[\w-]*{_SECRET_NAME}|^[ \t]*\w*(?:password|requirepass))[ \t]+["']?(?!{_NOT_LITERAL})[^\s"'-]""",
             rf"\$\{{\w*{_SECRET_NAME}:?-[^}}$]",  # a variable's default
         )

@@ -165,6 +165,7 @@ def test_a_checkout_needs_the_secrets_but_no_answer(home, monkeypatch):
     home.add("blog", "--allow=all", **settings)
     clone = home.clone()
     assert not [path for path in clone.rglob("*") if path.name in (".env", "key")]
+    assert (clone / "apps/blog/compose.yaml").exists()
 
     monkeypatch.setenv("USER", "bob")
     assert home.deploy(folder=clone, code=1) == []
@@ -229,11 +230,13 @@ def test_a_fetched_site_has_the_apps_in_order_and_no_secret_in_git(home, tmp_pat
     assert [path.name for path in home.clone().glob("apps/*/*")] == ["compose.yaml"]
 
 
-@pytest.mark.parametrize("path", ["../evil", "/evil", ".git/hooks/evil", "a/.GIT/evil", ".ssh/evil", "link/evil"])
+@pytest.mark.parametrize("path", ["../evil", "{tmp}/evil", ".git/hooks/evil", "a/.GIT/evil", ".ssh/evil", "link/evil"])
 def test_a_master_cannot_write_outside_the_projects(home, tmp_path, path):
     home.add("blog")
     (home.folder / "link").symlink_to(tmp_path)
-    home.forge("blog", lambda stored: stored["files"].update({path: {"encoded": "", "mode": 0o755}}))
+    home.forge(
+        "blog", lambda stored: stored["files"].update({path.format(tmp=tmp_path): {"encoded": "", "mode": 0o755}})
+    )
     with contextlib.suppress(NodeError):
         home.fetch(home.folder)
     assert not list(tmp_path.rglob("evil"))
@@ -254,7 +257,7 @@ def test_a_master_cannot_give_a_project_the_files_of_the_workstation(home, tmp_p
 
 
 def test_a_project_beside_the_site_file_must_ask_for_the_recovery_kit(home):
-    write(home.folder, {"kit.txt": "private", "compose.yaml": project_text(volumes=["./kit.txt:/kit:ro"])})
+    write(home.folder, {"kit.txt": "A=private", "compose.yaml": project_text(env_file="kit.txt")})
     assert home.deploy("compose.yaml", code=2) == []
 
 

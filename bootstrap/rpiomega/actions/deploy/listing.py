@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -78,12 +79,20 @@ def require_complete(session: Session, project: Project) -> None:
     alternative = "if it is no longer needed, add --ignore-missing"
     mounted = [project.local_path(source) for source, _ in project.bind_mounts]
     used = [path for path in (*sources.roots_of(project), *mounted) if path]
-    missing = [path for path in summary.required if not os.path.exists(folder / path)]
-    missing = [path for path in missing if any(map((folder / path).is_relative_to, used))]
+    missing = []
+    for path in summary.required:
+        # Only the text shows an env file with `required: false` that does not exist.
+        is_used = any(map((folder / path).is_relative_to, used)) or _is_named(os.path.basename(path), project.text)
+        if is_used and not os.path.exists(folder / path):
+            missing.append(path)
     _refuse_missing(session, project.name, missing, alternative)
     if unset := [name for name in summary.variables if name not in project.variables]:
         cause = f"{project.name} was deployed with {', '.join(unset)} from the shell, which this shell lacks"
         raise BadInput(cause, f"set it there, or in .env; {alternative}")
+
+
+def _is_named(file: str, text: str) -> bool:
+    return bool(re.search(rf"""path["']?: *["']?(\S*/)?{re.escape(file)}(?![\w./-])""", text))
 
 
 def _refuse_missing(session: Session, name: str, paths: Sequence[str], alternative: str) -> None:
