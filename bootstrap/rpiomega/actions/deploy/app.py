@@ -87,6 +87,7 @@ class DeployRequest:
     no_backup: bool = False
     update: str = ""
     address: str = ""
+    ignore_missing: bool = False
     original: ImportedFrom | None = None
 
 
