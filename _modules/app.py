@@ -253,7 +253,8 @@ def auto_update(now=False, test=False):
 @execution.errors
 def move(name, to, timeout=300, force=False, test=False):
     """
-    Move an app and its data to another node, as `rpiomega move` does. Run it on the master.
+    Move an app, its data and the apps that belong with it to another node, as `rpiomega move` does. Run it on the
+    master.
 
     After a failure the app runs on its old node, and the exit code is 1. The same call completes an interrupted move.
 
@@ -275,7 +276,8 @@ def move(name, to, timeout=300, force=False, test=False):
     def prepare(cluster):
         return move_plan.prepare(cluster, str(name), _node(cluster, to), timeout)
 
-    return _run(name, prepare, timeout, force, test)
+    with _job(test, force) as salt_job:
+        return _report(salt_job.run(str(name), _seconds(timeout), prepare, move_plan.lock))
 
 
 @execution.errors

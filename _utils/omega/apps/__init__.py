@@ -3,7 +3,7 @@ What an app is and does. Standard library only, so that steps, Salt functions an
 
 The modules in this folder are the model, which every machine imports: `version` (a resolved Compose file), `naming`
 (labels and paths), `state` and `memory`. `validation` and `mounts` limit what an app gets. `ownership` says whose a
-path is, as `trees`.
+path is, as `trees`, and `groups` which apps belong together.
 
 `records` is on the master: `record_store`, `history`, `placement_history` and `in_progress`.
 

@@ -16,6 +16,7 @@ ADDRESS_LABEL = "rpiomega.address"  # on that service: the address that follows 
 DEFINITION_LABEL = "rpiomega.definition"  # on an app's container: a digest of its settings and files
 EXPIRES_LABEL = "rpiomega.expires"  # on the service that routes to a sealed copy: a Unix time
 ORIGINAL_LABEL = "rpiomega.original"  # on a volume from before an app, which has a copy of it: the app's name
+CREATED_FOR_LABEL = "rpiomega.created-for"  # on an external network that was missing: the name of the app
 PROJECT_LABEL = "com.docker.compose.project"
 SERVICE_LABEL = "com.docker.compose.service"
 SUPERVISOR = "supervisor"  # with the app's name: its only Swarm service

@@ -76,6 +76,7 @@ class AppVersion:
     :param files: by their path on the node
     :param forwards: the supervisor listens on consecutive ports from FIRST_FORWARD_PORT, one for each
     :param disks: {path of the node: the mount point of its disk}, unless that is the root file system
+    :param shares: those paths of `disks` that are on a network share
     :param logins: `auths` of Docker's config.json, for the images that need a login
     :param replicate: "" or a mode of `omega.apps.node.replicas`: the app starts only under a lease
     :param fixed_images: those that the project itself names with a digest
@@ -97,6 +98,7 @@ class AppVersion:
     address: str = ""
     uses: dict[str, str] = field(default_factory=dict)
     renumbered: dict[str, str] = field(default_factory=dict)
+    shares: list[str] = field(default_factory=list)
 
     @property
     def name(self) -> str:
@@ -333,7 +335,7 @@ class AppVersion:
         """Return this version with what a rollback keeps: the disks, the replication, the address and the libraries."""
         uses = self.uses | current.uses
         version = replace(self, disks=current.disks, replicate=current.replicate, address=current.address, uses=uses)
-        return replace(version, renumbered=self.renumbered | current.renumbered)
+        return replace(version, renumbered=self.renumbered | current.renumbered, shares=current.shares)
 
     def without_settings(self) -> AppVersion:
         """Return what `omega.apps.node.preflight` needs. A node that is only a candidate must not see the passwords."""

@@ -66,14 +66,21 @@ class PlanRunner:
         """End the nodes' jobs."""
         self._transport.close()
 
-    def run(self, app: str, timeout: float, prepare: Callable[[Cluster], Plan]) -> AppOutcome:
+    def run(
+        self,
+        app: str,
+        timeout: float,
+        prepare: Callable[[Cluster], Plan],
+        lock: Callable[[Cluster, str, float], contextlib.AbstractContextManager[None]] = Cluster.lock,
+    ) -> AppOutcome:
         """
         Prepare and execute a plan under an app's lock.
 
         :param timeout: seconds to wait for another command
+        :param lock: for a plan that changes other apps too
         :raises Failure: the plan was refused or lacks `force`, and nothing was changed
         """
-        with self.cluster.lock(app, timeout):
+        with lock(self.cluster, app, timeout):
             plan = prepare(self.cluster)
             outcome = AppOutcome(True, plan.phrases())
             try:

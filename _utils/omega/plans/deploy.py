@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from omega.apps import memory, mounts, naming, ownership
+from omega.apps import groups, memory, naming, ownership
 from omega.apps.memory import MemoryDemand
 from omega.apps.node import control, replicas, storage
 from omega.apps.node.checkpoints import libraries
@@ -200,14 +200,11 @@ def _new_data(old: AppVersion | None, new: AppVersion) -> list[str]:
 # -- the node ----------------------------------------------------------------------------------------------
 
 
-def candidate_nodes(
-    site: SiteFacts, placement: Placement, version: AppVersion, requested: str, others: Mapping[str, AppRecord]
-) -> list[str]:
+def candidate_nodes(site: SiteFacts, placement: Placement, version: AppVersion, requested: str) -> list[str]:
     """
     Return the nodes among which `best_node` chooses.
 
     :param requested: the owner's choice, or ""
-    :param others: the master's records; needed only for an app that has no node yet
     :raises Refused: ``no_node``
     """
     app = version.name
@@ -219,7 +216,7 @@ def candidate_nodes(
         hint = f"rpiomega move {app} --to {requested}"
         raise Refused("no_node", f"{app} belongs on {node}, which has its data", hint)
 
-    node = node or _node_of_shared_network(placement, version, requested, others) or requested
+    node = node or requested
     if node:
         eligible = [node]
     elif version.replicate:
@@ -232,57 +229,86 @@ def candidate_nodes(
     return candidates
 
 
-def _node_of_shared_network(
-    placement: Placement, version: AppVersion, requested: str, others: Mapping[str, AppRecord]
-) -> str:
-    for other, record in others.items():
-        if other == version.name:
-            continue
-        if shared := version.names("networks") & record.version.names("networks"):
-            node = placement.holder(other) or record.node
-            if requested not in ("", node):
-                cause = f"{version.name} belongs on {node}, which runs {other}, on the same network {min(shared)}"
-                raise Refused("no_node", cause, "omit --node")
-            return node
-    return ""
+@dataclass(frozen=True)
+class Neighbour:
+    """
+    A deployed app with which an app belongs together.
+
+    :param tie: as `groups.tie`
+    :param is_required: it is more than a path, so the owner cannot choose another node
+    """
+
+    version: AppVersion
+    node: str
+    tie: str
+    is_required: bool
+
+    def __str__(self) -> str:
+        return f"{self.tie} with {self.version.name} on {self.node}"
 
 
-def beside_shared_paths(
-    site: SiteFacts,
-    placement: Placement,
-    version: AppVersion,
-    others: Mapping[str, AppRecord],
-    reports: dict[str, NodeReport],
+def find_neighbours(
+    site: SiteFacts, placement: Placement, version: AppVersion, others: Mapping[str, AppRecord]
+) -> list[Neighbour]:
+    """Return the apps among the master's records that are tied to a version. A remote node's paths tie nothing."""
+    found = []
+    for name, record in sorted(others.items()):
+        node = placement.holder(name) or record.node
+        tie = groups.tie(version, record.version)
+        is_required = bool(groups.docker_tie(version, record.version))
+        if name != version.name and tie and (is_required or node not in site.remote):
+            found.append(Neighbour(record.version, node, tie, is_required))
+    return found
+
+
+def beside_neighbours(
+    app: str, neighbours: Sequence[Neighbour], reports: dict[str, NodeReport]
 ) -> dict[str, NodeReport]:
     """
-    Narrow the candidates for a new app to the nodes of the apps with which it shares a path, if there are any.
+    Narrow the candidates for a new app to the node of its neighbours, if it has any.
 
-    This follows the `reports`, because the app's own data, as from plain Compose, counts more.
-
-    :raises Refused: ``no_node``: those nodes are unavailable, and elsewhere the app would find the path empty
+    :raises Refused: ``no_node``: they are on several nodes, away from the app's own data, or on no candidate
     """
-    if any(report.has_data for report in reports.values()) or _node_of_shared_network(placement, version, "", others):
+    if not neighbours:
         return reports
-    neighbours = {}
-    for other, record in others.items():
-        node = placement.holder(other) or record.node
-        is_eligible = node in site.managers if version.replicate else node not in site.remote
-        if other == version.name or not is_eligible:
+    first = neighbours[0]
+    for node, report in reports.items():
+        if report.has_data and node != first.node and not reports.get(first.node, NodeReport()).has_data:
+            hint = f"rpiomega move {first.version.name} --to {node}; or choose a node with --node"
+            raise Refused("no_node", f"{node} has data of {app}, but it shares {first}", hint)
+    for other in neighbours:
+        if other.node != first.node:
+            hint = f"first: rpiomega move {other.version.name} --to {first.node}"
+            if not (first.is_required and other.is_required):
+                hint += "; or choose a node with --node"
+            raise Refused("no_node", f"{app} shares {first}, and {other}", hint)
+    if first.node not in reports:
+        cause = f"{app} shares {first}, which is down, in maintenance, remote, or no manager for a replicated app"
+        raise Refused("no_node", cause, "see `rpiomega status`, or choose a node with --node")
+    return {first.node: reports[first.node]}
+
+
+def check_neighbours(app: str, old: AppVersion | None, node: str, neighbours: Sequence[Neighbour]) -> list[str]:
+    """
+    Return warnings about the neighbours that an app on this node would lack, now or after a failover.
+
+    :param old: the deployed version, whose ties never block a deployment
+    :raises Refused: ``no_node``: a neighbour that is required is on another node
+    """
+    warnings = []
+    for neighbour in neighbours:
+        name = neighbour.version.name
+        if neighbour.node == node:
+            if neighbour.version.replicate:
+                warnings.append(f"warning: {app} shares {neighbour}, and stays behind when {name} fails over")
             continue
-        if _mounts_data_of(version, record.version) or _mounts_data_of(record.version, version):
-            neighbours[node] = other
-    beside = {node: report for node, report in reports.items() if node in neighbours}
-    if neighbours and not beside:
-        node = min(neighbours)
-        cause = f"{version.name} shares a path with {neighbours[node]}, whose node {node} is down or in maintenance"
-        raise Refused("no_node", cause, "see `rpiomega status`, or choose another node with --node")
-    return beside or reports
-
-
-def _mounts_data_of(version: AppVersion, writer: AppVersion) -> bool:
-    claims = ownership.claims_of(writer)
-    written = [*ownership.own_trees(writer.name, claims), *ownership.library_trees(writer.name, claims)]
-    return any(mounts.overlap(path, tree.path) for path in version.paths() for tree in written)
+        cause = f"{app} on {node} cannot share {neighbour}"
+        cure = f"rpiomega move {name} --to {node}"
+        if neighbour.is_required and not (old and groups.docker_tie(old, neighbour.version)):
+            alternative = f"move {app} to {neighbour.node}" if old else "omit --node"
+            raise Refused("no_node", cause, f"first: {cure}; or {alternative}")
+        warnings.append(f"warning: {cause}: each node has its own")
+    return warnings
 
 
 @dataclass(frozen=True, order=True)

@@ -176,6 +176,7 @@ def move(session: Session, app: str, target: str, timeout: int) -> None:
     """Move an app and its data to another node.
 
     The data is copied while the app runs; it stops only while the last changes are copied and verified.
+    Apps that share a network, a path, a volume or a container with it move too.
 
     A replicated app whose node is down moves to its standby; the command first shows which writes that loses.
     """

@@ -108,6 +108,10 @@ class Placement:
         names = {self.node_name(node_id) for node_id in self.swarm.supervisors.get(app, [])}
         return min(names & self.addresses.keys(), default="")
 
+    def has_label(self, app: str) -> bool:
+        """Return whether a node has the label of an app's folder. None has it in the middle of a move."""
+        return bool(self._labelled(app))
+
     def is_data_missing(self, app: str) -> bool:
         """Return whether the `holder` of an app is a new card, on which its folder has not been restored."""
         node_id = self._labelled(app)

@@ -10,8 +10,8 @@ from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import quote
 
-from omega.apps import ownership
-from omega.apps.naming import APP_LABEL, PROJECT_LABEL, SUPERVISOR_LABEL, incoming_of
+from omega.apps import groups, ownership
+from omega.apps.naming import APP_LABEL, CREATED_FOR_LABEL, PROJECT_LABEL, SUPERVISOR_LABEL, incoming_of
 from omega.apps.node import journal, replicas, requirements, runtime, storage
 from omega.apps.node.address import claims, interface
 from omega.apps.node.runtime import App, engine
@@ -20,7 +20,7 @@ from omega.apps.trees import covered
 from omega.apps.version import ALWAYS, ONCE, AppVersion, ProjectFile
 from omega.core import files, layout, mount_health, mounts
 from omega.core.schema import Name
-from omega.core.service_data import DISPOSABLE, has_content, is_system_path, within
+from omega.core.service_data import DISPOSABLE, NETWORK_FILE_SYSTEMS, has_content, is_system_path, within
 
 SUPERVISOR_SCRIPT = "/usr/local/lib/rpiomega/supervisor.sh"
 COMPOSE_PLUGINS = ("/usr/*/docker/cli-plugins/docker-compose", "/usr/local/*/docker/*/docker-compose")
@@ -34,7 +34,7 @@ class NodeReport:
 
     :param problems: why the app cannot run here, each with a hint
     :param has_data: the app's folder has content, or a volume of the app exists from before
-    :param found: the paths with content, devices and external volumes that the node has
+    :param found: the paths with content, devices, external volumes and `special_networks` that the node has
     :param new_paths: the directories outside the app's folder that would be created
     :param disks: as `AppVersion.disks`
     :param files_to_send: the project's files that the node needs
@@ -44,6 +44,9 @@ class NodeReport:
     :param free: bytes, where the app's folder is; with those of an interrupted upload, which the next one deletes
     :param memory: the node's total, in bytes
     :param adopted: {a volume from before that the app will copy: the volume that will keep the original}
+    :param shares: as `AppVersion.shares`
+    :param new_networks: the external networks that the node lacks
+    :param special_networks: those that it has, and that are no bridges, such as a macvlan
     """
 
     problems: list[str] = field(default_factory=list)
@@ -58,6 +61,9 @@ class NodeReport:
     free: int = 0
     memory: int = 0
     adopted: dict[str, str] = field(default_factory=dict)
+    shares: list[str] = field(default_factory=list)
+    new_networks: list[str] = field(default_factory=list)
+    special_networks: list[str] = field(default_factory=list)
 
 
 def inspect(version: AppVersion) -> NodeReport:
@@ -70,6 +76,8 @@ def inspect(version: AppVersion) -> NodeReport:
     others = _other_containers(app)
     host_paths = [path for path in version.paths() if not within(path, app.folder)]
     hardware = _devices_and_volumes(version)
+    networks = {name: engine("GET", f"/networks/{quote(name)}") for name in version.external("networks")}
+    special_networks = [name for name, network in networks.items() if _is_special(network)]
 
     problems = [f"it does not have {name}" for name, exists in sorted(hardware.items()) if not exists]
     problems += _software_problems(version)
@@ -78,6 +86,7 @@ def inspect(version: AppVersion) -> NodeReport:
     problems += filter(None, map(storage.PlainVolume.problem, storage.plain_volumes(version)))
     problems += _unfinished_neighbours(version)
     problems += _conflicts(version, others)
+    problems += _network_conflicts(version)
     problems += _replication_problems(app, version)
 
     sent = app.data_state().sent
@@ -87,7 +96,7 @@ def inspect(version: AppVersion) -> NodeReport:
     return NodeReport(
         problems=problems,
         has_data=has_content(app.folder) or bool(storage.plain_volumes(version)),
-        found=[*filter(has_content, host_paths), *filter(hardware.get, hardware)],
+        found=[*filter(has_content, host_paths), *filter(hardware.get, hardware), *special_networks],
         new_paths=[path for path in host_paths if not os.path.lexists(path)],
         disks=_disks(app, host_paths),
         files_to_send=to_send,
@@ -97,7 +106,23 @@ def inspect(version: AppVersion) -> NodeReport:
         free=files.free_bytes(app.folder) + _interrupted_upload_size(app),
         memory=os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"),
         adopted=_adopted_volumes(version),
+        shares=[path for path in host_paths if mounts.known("1").get(_mount_point(path)) in NETWORK_FILE_SYSTEMS],
+        new_networks=[name for name, network in networks.items() if not network],
+        special_networks=special_networks,
     )
+
+
+def _is_special(network: dict[str, Any] | None) -> bool:
+    return network is not None and network.get("Driver", "bridge") not in ("bridge", "host", "null")
+
+
+def _network_conflicts(version: AppVersion) -> Iterator[str]:
+    """Yield the app's own networks that `App.open_gate` has created for another app. Compose does not adopt them."""
+    for name in sorted(groups.defined(version, "networks")):
+        labels = (engine("GET", f"/networks/{quote(name)}") or {}).get("Labels") or {}
+        if user := labels.get(CREATED_FOR_LABEL):
+            hint = f"declare it as `external`, or run `rpiomega rm {user}` and there `sudo docker network rm {name}`"
+            yield f"the network {name} was created as a plain bridge for {user}, which came first; {hint}"
 
 
 def _adopted_volumes(version: AppVersion) -> dict[str, str]:

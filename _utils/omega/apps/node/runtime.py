@@ -23,8 +23,8 @@ from dataclasses import asdict, replace
 from typing import Any
 from urllib.parse import quote
 
+from omega.apps import groups, naming, validation
 from omega.apps import mounts as app_mounts
-from omega.apps import naming, validation
 from omega.apps.naming import APP_LABEL, DEFINITION_LABEL, SERVICE_LABEL, SUPERVISOR_LABEL
 from omega.apps.node import backup_guard, journal, lease, local_names, replicas, requirements
 from omega.apps.node.address import claims
@@ -266,7 +266,7 @@ class App:
     # -- starting and stopping -----------------------------------------------------------------------------
 
     def missing_requirement(self, version: AppVersion) -> Failure | None:
-        """Return the first lease, disk, data, device or volume that the app lacks, or one of its `violations`."""
+        """Return the first lease, disk, data, device, volume or network that the app lacks, or a `violations`."""
         if mixture := journal.unusable_data(self.name):
             return mixture
         if unusable := requirements.unusable_mount(version):
@@ -289,7 +289,7 @@ class App:
         for volume in version.external("volumes"):
             if not engine("GET", f"/volumes/{quote(volume)}"):
                 return Failure(f"waits for the external volume {volume}", f"rpiomega restore volume {volume}")
-        return next(self.violations(version), None)
+        return _missing_network(version) or next(self.violations(version), None)
 
     def violations(self, version: AppVersion) -> Iterator[Failure]:
         """Yield how a version would get more of this node than its owner has allowed: by a name, volume or link."""
@@ -391,7 +391,8 @@ class App:
             raise AppError("mount", f"cannot prepare its mounts: {error}", hint) from None
         for network in version.external("networks"):
             if not engine("GET", f"/networks/{quote(network)}"):
-                engine("POST", "/networks/create", {"Name": network, "CheckDuplicate": True})
+                labels = {naming.CREATED_FOR_LABEL: self.name}
+                engine("POST", "/networks/create", {"Name": network, "CheckDuplicate": True, "Labels": labels})
         self._register_requirements(version)
         os.makedirs(naming.gate_of(self.name), exist_ok=True)
         local_names.write_certificates(self.name)
@@ -565,6 +566,22 @@ class App:
 def installed_mounts() -> dict[str, list[app_mounts.Mount]]:
     """Return the mounts of each app on this node."""
     return {version.name: app_mounts.of_compose(version.compose) for version in versions()}
+
+
+def _missing_network(version: AppVersion) -> Failure | None:
+    """Return why an external network that this node lacks must not be created as a plain bridge."""
+    for key, network in version.compose.get("networks", {}).items():
+        name = network["name"]
+        if not network.get("external") or engine("GET", f"/networks/{quote(name)}"):
+            continue
+        for other in versions():
+            if other.name != version.name and name in groups.defined(other, "networks"):
+                return Failure(f"waits for the network {name} of {other.name}", f"rpiomega start {other.name}")
+        for service in version.services.values():
+            if {"ipv4_address", "ipv6_address"}.intersection(service.get("networks", {}).get(key) or {}):
+                hint = "deploy the project that defines it, or on the app's node: sudo docker network create ..."
+                return Failure(f"waits for the network {name}, in which it has a fixed address", hint)
+    return None
 
 
 def _compose_file(version: AppVersion) -> str:

@@ -20,9 +20,11 @@ from omega.apps.version import ONCE
 from omega.core import image_names, units
 from omega.plans.deploy import (
     DeployFacts,
-    beside_shared_paths,
+    beside_neighbours,
     best_node,
     candidate_nodes,
+    check_neighbours,
+    find_neighbours,
     plan_deploy,
     read_removed,
     with_proposal,
@@ -190,16 +192,18 @@ class AppDeployment:
         cluster = self.cluster
         has_grown = not self.old or memory.needed_by(self.version) > memory.needed_by(self.old)
         has_node = bool(cluster.placement.holder(self.project.name))
-        others = cluster.read_app_records() if has_grown or not has_node else {}
-        candidates = candidate_nodes(cluster.site, cluster.placement, self.version, requested, others)
+        others = cluster.read_app_records()
+        candidates = candidate_nodes(cluster.site, cluster.placement, self.version, requested)
         reports = cluster.query_all(candidates, preflight.inspect, self.version.without_settings())
         for report in reports.values():
             report.problems.extend(PendingUpload(self.converted, report).problems())
 
+        neighbours = find_neighbours(cluster.site, cluster.placement, self.version, others)
         if not requested and not has_node:
-            reports = beside_shared_paths(cluster.site, cluster.placement, self.version, others, reports)
+            reports = beside_neighbours(self.project.name, neighbours, reports)
         demand = MemoryDemand.of(self.version, cluster.placement, others)
         node = best_node(cluster.site, cluster.placement, reports, demand)
+        cluster.warn(*check_neighbours(self.project.name, self.old, node, neighbours))
         if has_grown:
             cluster.warn(*demand.warnings(node, reports[node].memory))
         return node, reports[node]
@@ -218,7 +222,8 @@ class AppDeployment:
         built = self._build(node)
         logins |= manager_logins(self.cluster, {image_names.login_key(image) for image in built.values()})
         images = {name: resolved.pins.get(tag, tag) for name, tag in self.builds.unbuilt_images.items()}
-        version = replace(self.version, disks=report.disks, logins=logins).with_images(images | built, {})
+        version = replace(self.version, disks=report.disks, shares=report.shares, logins=logins)
+        version = version.with_images(images | built, {})
         self._image_facts = read_images(self.cluster, node, version, self.old)
         version = with_declared_volumes(version, self._image_facts, self.old)
         version = version.rejecting(self.old.rejected if self.old else ())
@@ -274,6 +279,11 @@ class AppDeployment:
             yield f"note: {note}"
         for path in report.new_paths:
             yield f"note: {path} does not exist on {node}, and starts as an empty directory"
+        for network in report.new_networks:
+            yield (
+                f"note: {node} has no network {network}, so it is created as a plain bridge; "
+                "if another project defines it, or it is a macvlan, deploy or create that first"
+            )
         for volume, original in report.adopted.items():
             yield f"note: the app gets a copy of volume {volume}; {node} keeps the original as volume {original}"
 

@@ -88,7 +88,7 @@ def roll_back(session: Session, name: str, request: RollbackRequest) -> None:
 
 
 def move(session: Session, name: str, target: str, timeout: int) -> None:
-    """Move an app after a confirmation. The same call completes an interrupted move.
+    """Move an app and its group after a confirmation. The same call completes an interrupted move.
 
     :raises Refused: the app cannot run on the target, or other containers depend on it
     :raises NodeError: the move has failed, and was rolled back
@@ -103,7 +103,7 @@ def move(session: Session, name: str, target: str, timeout: int) -> None:
             plan = plan_replica_move(cluster.site, cluster.placement, replicas, name, target, timeout)
             cluster.execute(plan)
             return
-    with cluster.lock(name, timeout):
+    with move_plan.lock(cluster, name, timeout):
         cluster.execute(move_plan.prepare(cluster, name, target, timeout))
 
 

@@ -57,15 +57,15 @@ def for_backup(recorded: AppVersion, new: AppVersion, contents: list[Tree]) -> P
     return _by_renaming(scope.for_replacement(old, new, available, fills_gaps=True), new)
 
 
-def for_departure(name: str) -> Proposal:
-    """Return what `departure.finish` would set aside; nothing if this node has no version of the app."""
+def for_departure(name: str, group: list[str]) -> Proposal:
+    """Return what `departure.finish` would set aside as the last of a group; nothing if this node lacks the app."""
     version = App(name).installed()
-    return scope.for_departure(version) if version else Proposal()
+    return scope.for_departure(version, group) if version else Proposal()
 
 
-def for_arrival(version: AppVersion) -> Proposal:
-    """Return where a move would put an app's data, and who else writes there."""
-    return scope.for_departure(version)
+def for_arrival(version: AppVersion, group: list[str]) -> Proposal:
+    """Return where a move would put an app's data, and who writes there besides the apps of its group."""
+    return scope.for_departure(version, group)
 
 
 def _by_renaming(proposal: Proposal, new: AppVersion) -> Proposal:

@@ -106,10 +106,15 @@ def require_replaceable(old: AppVersion, new: AppVersion, trees: Sequence[Tree])
             raise Failure(f"{tree.path} has got another writer or disk since the plan", "run the same command again")
 
 
-def for_departure(version: AppVersion) -> Proposal:
-    """Return what a move takes from this node, with caches and libraries, and what others would lose by that."""
+def for_departure(version: AppVersion, group: Sequence[str] = ()) -> Proposal:
+    """
+    Return what a move takes from this node, with caches and libraries, and what others would lose by that.
+
+    :param group: the apps that move too, and so lose nothing
+    """
     claims = _own_claims(version)
-    claims += [*foreign_claims(version.name), *_claims_of_the_node(version.name, claims)]
+    others = [claim for claim in foreign_claims(version.name) if claim.app not in group]
+    claims += [*others, *_claims_of_the_node(version.name, claims)]
     roots = [os.path.realpath(root) for root in version.data_roots()]
     left = {}
     for claim in claims:
