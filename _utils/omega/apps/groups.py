@@ -54,7 +54,7 @@ def has_container(version: AppVersion, container: str) -> bool:
     """Return whether Compose gives this name to a container of an app."""
     prefix, _, number = container.rpartition("-")
     for name, service in version.services.items():
-        if container == service.get("container_name") or (prefix == f"{version.name}-{name}" and number.isdigit()):
+        if container == service.get("container_name") or (prefix == f"{version.project}-{name}" and number.isdigit()):
             return True
     return False
 

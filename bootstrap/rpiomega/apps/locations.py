@@ -93,7 +93,7 @@ def locate(record: AppRecord, path: str, service: str = "") -> Location:
     """
     version = record.version
     app = version.name
-    everyones = [mount for name in version.services for mount in _mounts(version, name)]
+    everyones = [mount for name in version.services for mount in mounts_of(version, name)]
     mounts = [mount for mount in everyones if service in ("", mount.service)]
     found = _in_containers(app, mounts, normalized(path))
     nested = _nested(mounts, found, normalized(path))
@@ -147,7 +147,7 @@ def _in_compose_file(record: AppRecord, mounts: list[ServiceMount], path: str) -
     written = normalized(path)
     is_volume = written.partition("/")[0] in record.version.compose["volumes"] and not path.startswith(".")
     if not is_volume and not path.startswith("/"):
-        project = Path(record.source).parent
+        project = Path("/site", record.source).parent  # any folder will do for a project in the site folder
         local = Path(os.path.normpath(project / os.path.expanduser(path)))
         written = as_written(app, f"{naming.folder_of(app)}/{place_in_folder(project, local)}")
     matches = _innermost(mounts, written, lambda mount: mount.written)
@@ -178,13 +178,13 @@ def _with_mounts(cause: str, hint: str, app: str, mounts: list[ServiceMount]) ->
     return error
 
 
-def _mounts(version: AppVersion, name: str) -> Iterator[ServiceMount]:
+def mounts_of(version: AppVersion, name: str) -> Iterator[ServiceMount]:
     """Yield the mounts of a service. Of two with the same target, the later one counts."""
     service = version.services[name]
     for entry in service.get("volumes_from", []):
         other = entry.partition(":")[0]
         if other in version.services:
-            yield from (replace(mount, service=name) for mount in _mounts(version, other))
+            yield from (replace(mount, service=name) for mount in mounts_of(version, other))
     for entry in service.get("tmpfs", []):
         yield ServiceMount(name, normalized(entry.partition(":")[0]))
     for entry in service["volumes"]:
