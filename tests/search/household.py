@@ -11,7 +11,7 @@ import itertools
 import math
 import os
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import NamedTuple
 
@@ -95,6 +95,7 @@ class Household:
         self._commands = []
         self._serials = itertools.count(1)
         self._is_uploading = False
+        self._followed = []
 
     def close(self):
         self.world.close()
@@ -139,11 +140,14 @@ class Household:
             command.compose = self.projects[command.app]
         self._commands.append(command)
         self.oracle.begin(command)
+        self._followed = []
         cut = cut or Cut(math.inf)
         with power.through(power.Fuse(cut.step, lambda: self._strike(cut.victim))) as fuse:
-            owner.execute(world, command, self._between_calls)
+            owner.execute(world, command, functools.partial(self._between_calls, command))
         command.steps = fuse.count
         command.cut_at = fuse.blown_at
+        for _, part in self._followed:
+            part.cut_at = command.cut_at
         self._count(command)
         if line.startswith("backup") and world.has_bucket:
             self.oracle.check_backups(has_failed=bool(command.error or any(command.output)))
@@ -159,7 +163,30 @@ class Household:
             if (victim or Machine.current.name) in (machine.name, "all"):
                 machine.is_on = False
 
-    def _between_calls(self):
+    def _follow_group(self, command):
+        """
+        The move of a group counts as a move of each app that its plan names.
+
+        Each begins again when another has left a node: only the last app there may take a shared path away.
+        """
+        if len(command.moved_apps) < 2:
+            return
+        installed = set()
+        for (node, machine), app in itertools.product(self.world.nodes.items(), command.moved_apps):
+            with machine.entered():
+                if os.path.exists(f"{layout.APP_VERSIONS}/{app}/compose.json"):
+                    installed.add((node, app))
+        if self._followed and self._followed[-1][0] == installed:
+            return
+        has_two_copies = [app for app in command.moved_apps if all((node, app) in installed for node in NODES)]
+        for app in has_two_copies if self._followed else command.moved_apps:
+            part = replace(command, line=f"move {app}")
+            self._followed.append((installed, part))
+            self.oracle.begin(part)
+
+    def _between_calls(self, command):
+        with power.through(None):
+            self._follow_group(command)
         self.oracle.check_grants()
         self.between_calls()
 

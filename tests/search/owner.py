@@ -75,6 +75,12 @@ class Command(User):
     def app(self):
         return next((word for word in self.line.split() if word in APPS), "")
 
+    @property
+    def moved_apps(self):
+        """The apps that the plan of a move has named."""
+        named = re.findall(r"(?m)^assign (\w+) ", "\n".join(self.plan))
+        return list(dict.fromkeys(named)) if self.line.startswith("move") else []
+
     def say(self, *lines):
         self.output += lines
 
@@ -130,7 +136,8 @@ def execute(world, command, between_calls):
             if options.words[0] == "backup":
                 command.say(cluster.call_salt(options.words[2], "backup.run", {})["message"])
                 return
-            with cluster.lock(command.app, TIMEOUT):
+            lock = move.lock if options.words[0] == "move" else Cluster.lock
+            with lock(cluster, command.app, TIMEOUT):
                 _change_app(cluster, command, options)
     except Failure as error:
         command.error = error

@@ -5,7 +5,7 @@ import itertools
 import pytest
 
 from tests.search import owner
-from tests.search.home import STORAGE, WORKER
+from tests.search.home import APPS, MASTER, STORAGE, WORKER
 from tests.search.household import Cut, household
 
 MOUNTS = {f"{STORAGE}/photos": "own"}
@@ -45,5 +45,44 @@ def test_a_move_ends_on_one_node_and_the_same_command_completes_it(victim):
             outcomes.add(home.node_of("photos"))
             assert not home.run("move photos --to pi2").error, step
             assert home.node_of("photos") == WORKER, step
+            assert not owner.status(home.world), step
+    assert len(outcomes) == 2
+
+
+def deploy_group(home):
+    """Two apps write one path, and the first in the order of their start writes inside it."""
+    home.deploy("films", {"/srv/films": "library"})
+    home.deploy("photos", {"/srv/films": "library"})
+    home.deploy("books", {"/srv/films/books": "own"})
+    return home.add_files()
+
+
+def test_a_group_moves_there_and_back_with_all_its_files():
+    with household() as home:
+        added = {file for file in deploy_group(home) if file.path.startswith("/srv/films")}
+        for node, former in ((WORKER, MASTER), (MASTER, WORKER)):
+            assert not home.run(f"move photos --to {node}").error
+            assert {home.node_of(app) for app in APPS} == {node}
+            assert added <= home.files_in("/srv/films", node)
+            assert not home.files_in("/srv", former)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("victim", ["", "all", "workstation"])
+def test_the_move_of_a_group_ends_on_one_node_and_the_same_command_completes_it(victim):
+    outcomes = set()
+    for step in itertools.count(0, 5):
+        with household() as home:
+            added = {file for file in deploy_group(home) if file.path.startswith("/srv/films")}
+            if not home.run("move photos --to pi2", cut=Cut(step, victim)).cut_at:
+                break
+            nodes = {home.node_of(app) for app in APPS} - {""}
+            assert len(nodes) == 1, step
+            outcomes |= nodes
+            if step % 2:
+                home.repair()
+            assert not home.run("move photos --to pi2").error, step
+            assert {home.node_of(app) for app in APPS} == {WORKER}, step
+            assert added <= home.files_in("/srv/films", WORKER), step
             assert not owner.status(home.world), step
     assert len(outcomes) == 2

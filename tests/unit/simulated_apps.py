@@ -479,10 +479,10 @@ class SimulatedCluster(Cluster):
         lacking = {tree.path: "the backup lacks it" for tree in TREES if tree not in contents}
         return Proposal(ASIDE, trees=contents, lacking=lacking)
 
-    def proposals_for_departure(self, node, app):
+    def proposals_for_departure(self, node, app, group):
         return Proposal(trees=TREES if node.installed else [])
 
-    def proposals_for_arrival(self, node, version):
+    def proposals_for_arrival(self, node, version, group):
         assert "hunter2" not in version.to_text()
         return Proposal(trees=TREES)
 

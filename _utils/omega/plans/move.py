@@ -548,8 +548,8 @@ class Reassign(Operation):
     """
     Moves the labels of a group to a node. `former`: their holder now.
 
-    All others lose their labels before the first app gets its new one. Otherwise a boot of the source could start an app
-    there, and two nodes would write to their copies of a shared path.
+    All others lose their labels before the first app gets its new one. Otherwise a boot of the source could start an
+    app there, and two nodes would write to their copies of a shared path.
     """
 
     apps: list[str]

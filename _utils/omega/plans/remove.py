@@ -9,7 +9,7 @@ from omega.apps import naming, ownership
 from omega.apps.node import placement, release, storage
 from omega.apps.version import AppVersion
 from omega.core import units
-from omega.core.errors import Failure
+from omega.core.errors import Failure, Refused
 from omega.core.service_data import DISPOSABLE, VOLUME, Data, within
 from omega.plans.base import Operation, Plan
 from omega.plans.cluster import Cluster
@@ -27,7 +27,7 @@ class RemovalFacts:
     :param data: {node: its result of `storage.find`}
     :param copies: {node: its result of `storage.find_kept`}
     :param version: of an app that is deployed
-    :param neighbours: the other apps on its node
+    :param neighbours: the other apps on its node, also after its removal
     """
 
     name: str
@@ -47,8 +47,11 @@ def plan_removal(facts: RemovalFacts, with_data: bool, timeout: int) -> Plan:
 
     :param with_data: delete the app's folder or the stack's volumes, also if it was removed earlier
     :param timeout: seconds for the services to stop
+    :raises Refused: ``in_use``: another app mounts a part of the folder that would be deleted
     """
     name = facts.name
+    if with_data:
+        _require_unshared(name, facts.neighbours)
     plan = Plan(interrupt_hint="Run the same command again to finish the removal.")
     if facts.version:
         plan.notes += _warnings(facts.version, facts.neighbours, with_data)
@@ -73,6 +76,14 @@ def plan_removal(facts: RemovalFacts, with_data: bool, timeout: int) -> Plan:
             kept.setdefault(copy, []).append(node)
     plan.follow_up.append(ReportRemoval(name, kept, with_data))
     return plan
+
+
+def _require_unshared(app: str, neighbours: list[AppVersion]) -> None:
+    for other in neighbours:
+        for path in other.paths():
+            if within(path, naming.folder_of(app)):
+                hint = f"omit --volumes, or first remove {other.name} or that mount"
+                raise Refused("in_use", f"{other.name} mounts {path}, which is in the folder of {app}", hint)
 
 
 def _warnings(version: AppVersion, neighbours: list[AppVersion], with_data: bool) -> Iterator[str]:

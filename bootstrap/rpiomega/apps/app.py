@@ -18,9 +18,10 @@ from urllib.parse import quote
 from omega.apps import naming, validation
 from omega.apps.mounts import bound_directory, normalized
 from omega.apps.naming import APP_LABEL
+from omega.apps.records.record_store import AppRecord
 from omega.apps.version import ALWAYS, ONCE, UNLESS_MODIFIED, AppVersion, ProjectFile, add_volume, keep_in_folder
 from omega.core import files, routes, service_data
-from rpiomega.apps import ingress
+from rpiomega.apps import ingress, places
 from rpiomega.apps.compose import Project, mount_problem, without_extensions
 from rpiomega.errors import BadInput
 
@@ -50,28 +51,15 @@ class Conversion:
         return self.version.compose
 
 
-def convert(project: Project) -> Conversion:
-    """Return the app of a project. It cannot be deployed if it has `problems`."""
-    return _Converter(project).convert()
-
-
-def place_in_folder(project_folder: Path, path: Path, from_home: bool = True) -> str:
-    """Return where a path of the workstation is in the app's folder.
-
-    :param from_home: False for a path that is relative to a site folder, which may be in the home directory or not
-    """
-    if path.is_relative_to(project_folder):
-        return str("project" / path.relative_to(project_folder))
-    if from_home and path.is_relative_to(Path.home()):
-        return str("home" / path.relative_to(Path.home()))
-    parts = Path(os.path.relpath(path, project_folder)).parts
-    downwards = [part for part in parts if part != ".."]
-    return str(Path("parent", *downwards))
+def convert(project: Project, deployed: Mapping[str, AppRecord] | None = None) -> Conversion:
+    """Return the app of a project. It cannot be deployed if it has `problems`. `deployed`: the master's records."""
+    return _Converter(project, deployed or {}).convert()
 
 
 class _Converter:
-    def __init__(self, project: Project) -> None:
+    def __init__(self, project: Project, deployed: Mapping[str, AppRecord]) -> None:
         self.project = project
+        self.deployed = deployed
         self.folder = naming.folder_of(project.name)
         self.compose = copy.deepcopy(project.model)
         self.result = Conversion(AppVersion(self.compose, address=project.address))
@@ -152,7 +140,10 @@ class _Converter:
         if not path:
             source = normalized(source)
             return naming.timezone_of(self.project.name) if source == "/etc/timezone" else source
-        place = place_in_folder(self.project.folder, path, source.startswith("~") or not self.project.site_folder)
+        if shared := self._shared_source(path, read_only):
+            return shared
+        from_home = source.startswith("~") or not self.project.site_folder
+        place = places.place_in_folder(self.project.folder, path, from_home)
         outer = [other for other in self.written if path.is_relative_to(other)]
         is_written = outer or any(other.is_relative_to(path) for other in self.written)
         if read_only and not is_written and os.path.exists(path):
@@ -160,6 +151,24 @@ class _Converter:
         if all(other == path for other in outer) and os.path.exists(path):
             return self._send(place, path, ONCE if os.path.isdir(path) else UNLESS_MODIFIED)
         return os.path.normpath(f"{self.folder}/{place}")
+
+    def _shared_source(self, path: Path, read_only: bool) -> str:
+        """Return `places.shared_source`, and note who shares the path, or has a copy of its own."""
+        name = self.project.name
+        uses = places.find_uses(self.project, path, self.deployed)
+        source = places.shared_source(name, path, uses, read_only)
+        for use in uses:
+            if use.app == name or (read_only and not source and not use.source):
+                continue
+            if use.source and service_data.within(use.source, source or self.folder):
+                note = f"{path} is one directory for {name} and {use.app}"
+            elif use.source:
+                note = f"{use.app} has its own copy of {path}; to share it, mount an absolute path in both"
+            else:
+                note = f"{use.app} has a read-only copy of {path}; deploy it again, so that it sees the same files"
+            if note not in self.result.notes:
+                self.result.notes.append(note)
+        return source
 
     def _config(self, subject: str, definition: dict[str, Any]) -> dict[str, Any]:
         try:

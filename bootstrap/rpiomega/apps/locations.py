@@ -17,7 +17,7 @@ from omega.apps.node.file_access import AppFile, Owner
 from omega.apps.records.record_store import AppRecord
 from omega.apps.version import AppVersion
 from omega.core.service_data import is_system_path, within
-from rpiomega.apps.app import place_in_folder
+from rpiomega.apps.places import place_in_folder
 from rpiomega.errors import BadInput
 
 # A directory in the app's folder -> how a Compose file begins the paths in it.
@@ -119,6 +119,7 @@ def as_written(app: str, source: str) -> str:
     place = source.removeprefix(f"{folder}/")
     if place.startswith("files/"):
         place = unquote(place.removeprefix("files/"))
+    place = re.sub("^(parent/)+", lambda match: match[0].replace("parent", ".."), place)
     top, slash, rest = place.partition("/")
     return _PREFIXES.get(top, top) + slash + rest
 

@@ -242,7 +242,7 @@ def can_move(source=None, target=None, original=EMPTY, copy=EMPTY, volumes=None,
 
 def has_plan(facts):
     try:
-        return bool(plan_move(facts, TIMEOUT).phrases())
+        return bool(plan_move([facts], TIMEOUT).phrases())
     except Refused:
         return False
 

@@ -87,8 +87,7 @@ def inspect(version: AppVersion, is_import: bool = False) -> NodeReport:
     others = [container for container in _other_containers(app) if container["Id"] not in _ids(replaced)]
     host_paths = [path for path in version.paths() if not within(path, app.folder)]
     hardware = _devices(version) if is_import else _devices(version) | _external_volumes(version)
-    networks = {name: engine("GET", f"/networks/{quote(name)}") for name in version.external("networks")}
-    special_networks = [name for name, network in networks.items() if _is_special(network)]
+    new_networks, special_networks = _external_networks(version)
 
     problems = [f"it does not have {name}" for name, exists in sorted(hardware.items()) if not exists]
     problems += _software_problems(version)
@@ -119,14 +118,27 @@ def inspect(version: AppVersion, is_import: bool = False) -> NodeReport:
         memory=os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"),
         adopted=_adopted_volumes(version),
         has_original=has_original,
-        shares=[path for path in host_paths if mounts.known("1").get(_mount_point(path)) in NETWORK_FILE_SYSTEMS],
-        new_networks=[name for name, network in networks.items() if not network],
+        shares=list(filter(_is_on_share, host_paths)),
+        new_networks=new_networks,
         special_networks=special_networks,
     )
 
 
-def _is_special(network: dict[str, Any] | None) -> bool:
-    return network is not None and network.get("Driver", "bridge") not in ("bridge", "host", "null")
+def _is_on_share(path: str) -> bool:
+    return mounts.known("1").get(_mount_point(path)) in NETWORK_FILE_SYSTEMS
+
+
+def _external_networks(version: AppVersion) -> tuple[list[str], list[str]]:
+    """Return `NodeReport.new_networks` and `special_networks`."""
+    missing = []
+    special = []
+    for name in version.external("networks"):
+        network = engine("GET", f"/networks/{quote(name)}")
+        if not network:
+            missing.append(name)
+        elif network.get("Driver", "bridge") not in ("bridge", "host", "null"):
+            special.append(name)
+    return missing, special
 
 
 def _network_conflicts(version: AppVersion) -> Iterator[str]:

@@ -299,7 +299,7 @@ class AppDeployment:
 
     def _notes(self, node: str, report: NodeReport) -> Iterator[str]:
         sources = self.converted.sources
-        for note in self.project.notes:
+        for note in self.project.notes + self.converted.notes:
             yield f"note: {note}"
         for path in report.new_paths:
             yield f"note: {path} does not exist on {node}, and starts as an empty directory"

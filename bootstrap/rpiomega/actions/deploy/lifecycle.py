@@ -110,7 +110,7 @@ def move(session: Session, name: str, target: str, timeout: int) -> None:
 def remove(session: Session, name: str, timeout: int, with_data: bool) -> None:
     """Remove an app or stack after a confirmation. The arguments are those of `plan_removal`.
 
-    :raises Refused: ``reserved_name``, ``locked``
+    :raises Refused: ``reserved_name``, ``locked``, ``in_use``
     :raises CallError: ``not_found``: there is no such deployment
     :raises NodesFailed: a node that may have data to delete does not respond
     """
@@ -128,6 +128,8 @@ def _removal_facts(cluster: SshCluster, name: str, with_data: bool) -> RemovalFa
     holder = placement.holder(name)
     record = cluster.read_record(name)
     facts = RemovalFacts(name, is_deployed=False, holder=holder)
+    home = record.node if isinstance(record, AppRecord) else holder
+    facts = replace(facts, neighbours=_other_apps(cluster, name, home))
     if with_data:
         # The former nodes of an app have copies too. Any node may have the volumes of a stack.
         nodes = [node for node in cluster.site.addresses if holder in ("", node) or placement.node_id(node)]
@@ -149,7 +151,7 @@ def _removal_facts(cluster: SshCluster, name: str, with_data: bool) -> RemovalFa
     mounts = {f"folder {naming.folder_of(name)}": [holder or record.node]}
     for path in record.version.host_data():
         mounts[f"host path {path}"] = [holder or record.node]
-    facts = replace(facts, version=record.version, neighbours=_other_apps(cluster, name, record.node))
+    facts = replace(facts, version=record.version)
     return replace(facts, is_deployed=True, resources=[f"app {name}"], mounts=mounts)
 
 

@@ -81,7 +81,7 @@ def prepare(
 
     compose.refuse(project, permissions.problems(project))  # before anything reads the files
     builds = Builds(session, project, request.pull, _forced_builds(project, request, previous))
-    converted = stack.convert(project) if kind == STACK else convert_app(project)
+    converted = stack.convert(project) if kind == STACK else convert_app(project, recorded_apps)
     problems = [*ingress.problems(project, _taken_names(swarm, name)), *builds.problems, *converted.problems]
     if project.address:
         problems += address.problems(session.site, name, project.address, recorded_apps)
