@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from omega.apps import mounts, ownership
+from omega.apps import ownership
 from omega.apps.version import AppVersion
-from omega.core.service_data import DISPOSABLE, NETWORK_FILE_SYSTEMS
+from omega.core import layout
+from omega.core.service_data import DISPOSABLE, NETWORK_FILE_SYSTEMS, within
 
 _ON_EVERY_NODE = {"bridge", "host", "none"}  # Docker's own networks
 
@@ -87,8 +88,10 @@ def _written_path(version: AppVersion, writer: AppVersion) -> str:
     written = [claim.path for claim in ownership.claims_of(writer) if claim.use != DISPOSABLE]
     for path in version.paths():
         for other in written:
-            if mounts.overlap(path, other) and not {path, other} & on_shares:
-                return f"the path {max(path, other, key=len)}"
+            outer, inner = sorted((path, other), key=len)
+            sees_all_apps = within(layout.APP_DATA, outer) and within(inner, layout.APP_DATA)  # such as /srv
+            if within(inner, outer) and not sees_all_apps and not {outer, inner} & on_shares:
+                return f"the path {inner}"
     return ""
 
 

@@ -305,8 +305,7 @@ def check_neighbours(app: str, old: AppVersion | None, node: str, neighbours: Se
         cause = f"{app} on {node} cannot share {neighbour}"
         cure = f"rpiomega move {name} --to {node}"
         if neighbour.is_required and not (old and groups.docker_tie(old, neighbour.version)):
-            alternative = f"move {app} to {neighbour.node}" if old else "omit --node"
-            raise Refused("no_node", cause, f"first: {cure}; or {alternative}")
+            raise Refused("no_node", cause, f"first: {cure}; or run {app} on {neighbour.node}")
         warnings.append(f"warning: {cause}: each node has its own")
     return warnings
 

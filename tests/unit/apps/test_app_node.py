@@ -226,6 +226,30 @@ def test_an_uninstalled_app_leaves_its_data_outside_the_pool_and_no_password(nod
     assert node.journal == ["db", "old"]
 
 
+def on_network(name, is_external, **settings):
+    version = version_of(service={"networks": {"mqtt": settings}})
+    version.compose["name"] = name
+    version.compose["networks"]["mqtt"] = {"name": "mqtt", "external": is_external}
+    return version
+
+
+def test_a_missing_network_is_created_and_the_app_that_defines_it_later_is_told(node):
+    client = on_network("shop", is_external=True)
+    assert preflight.inspect(client).new_networks == ["mqtt"]
+    activate(client)
+    assert not preflight.inspect(client).new_networks
+    assert "network mqtt" in str(preflight.inspect(on_network("broker", is_external=False)).problems)
+
+
+@pytest.mark.parametrize("has_owner", [False, True])
+def test_no_bridge_stands_in_for_the_network_of_another_app_or_of_a_fixed_address(node, has_owner):
+    settings = {} if has_owner else {"ipv4_address": "192.168.1.53"}
+    if has_owner:
+        install(on_network("broker", is_external=False))
+    assert "network mqtt" in activate(on_network("shop", is_external=True, **settings)).error
+    assert not node.networks
+
+
 # -- stop and start ----------------------------------------------------------------------------------------
 
 

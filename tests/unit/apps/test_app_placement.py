@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 import pytest
-from simulated_apps import APP, bind, record_of, version_of
+from simulated_apps import APP, record_of, version_of
 
 from omega.apps import memory, naming
 from omega.apps.memory import MemoryDemand
@@ -16,7 +16,7 @@ from omega.core import dockerd
 from omega.core.errors import Refused
 from omega.core.service_data import HERE, MISSING
 from omega.plans.cluster import SiteFacts
-from omega.plans.deploy import beside_shared_paths, best_node, candidate_nodes
+from omega.plans.deploy import best_node, candidate_nodes
 
 ADDRESSES = {"a": "192.0.2.1", "b": "192.0.2.2", "worker": "192.0.2.3", "cloud": "192.0.2.4"}
 SITE = SiteFacts(ADDRESSES, managers=["a", "b"], remote=["cloud"])
@@ -31,13 +31,8 @@ def swarm(**changes):
     return Placement(ADDRESSES, SwarmListing(nodes, {"blog": ["id-a", "a-former-node"]}))
 
 
-def candidates(requested="", replicate="", network="own", **changes):
-    version = version_of(replicate=replicate)
-    version.compose["networks"]["default"] = {"name": network}
-    blog = version_of()
-    blog.compose["networks"]["default"] = {"name": "shared"}
-    others = {APP: record_of(version, node="b"), "blog": record_of(blog, node="b")}
-    return candidate_nodes(SITE, swarm(**changes), version, requested, others)
+def candidates(requested="", replicate="", **changes):
+    return candidate_nodes(SITE, swarm(**changes), version_of(replicate=replicate), requested)
 
 
 @pytest.mark.parametrize(
@@ -47,8 +42,6 @@ def candidates(requested="", replicate="", network="own", **changes):
         ({"a": {"down": True}, "b": {"drained": True}}, ["worker"]),
         ({"replicate": AUTO}, ["a", "b"]),
         ({"requested": "cloud"}, ["cloud"]),
-        ({"network": "shared"}, ["a"]),
-        ({"network": "shared", "b": {"data": {LABEL: HERE}}}, ["b"]),
         ({"requested": "b", "b": {"data": {LABEL: HERE}}}, ["b"]),
         ({"a": {"data": {LABEL: MISSING}, "down": True}, "b": {"data": {LABEL: HERE}}}, ["b"]),
     ],
@@ -63,44 +56,11 @@ def test_the_candidates_of_an_app(facts, nodes):
         {"b": {"data": {LABEL: MISSING}}},
         {"b": {"data": {LABEL: HERE}, "down": True}},
         {"b": {"data": {LABEL: HERE}}, "requested": "a"},
-        {"network": "shared", "requested": "b"},
     ],
 )
-def test_an_app_is_not_deployed_away_from_its_data_or_its_network(facts):
+def test_an_app_is_not_deployed_away_from_its_data(facts):
     with pytest.raises(Refused):
         candidates(**facts)
-
-
-def beside(own, theirs, node="worker", replicate="", with_data="", available=("a", "b", "worker")):
-    films = version_of(mounts=[theirs])
-    films.compose["name"] = "films"
-    reports = {name: NodeReport(has_data=name == with_data) for name in available}
-    version = version_of(mounts=[own], replicate=replicate)
-    reports = beside_shared_paths(SITE, swarm(), version, {"films": record_of(films, node=node)}, reports)
-    return best_node(SITE, swarm(), reports, MemoryDemand(0))
-
-
-@pytest.mark.parametrize(
-    ("own", "theirs", "facts", "node"),
-    [
-        (bind("/mnt/a/b"), bind("/mnt/a"), {}, "worker"),
-        (bind("/mnt/a", read_only=True), bind("/mnt/a/b"), {}, "worker"),
-        (bind("/mnt/a"), bind("/mnt/a", read_only=True), {}, "worker"),
-        (bind("/mnt/ab"), bind("/mnt/a"), {}, "b"),
-        (bind("/", read_only=True), bind("/mnt/a"), {}, "b"),
-        (bind("/etc/localtime"), bind("/etc/localtime"), {}, "b"),
-        (bind("/mnt/a"), bind("/mnt/a"), {"with_data": "a"}, "a"),
-        (bind("/mnt/a"), bind("/mnt/a"), {"node": "cloud"}, "b"),
-        (bind("/mnt/a"), bind("/mnt/a"), {"replicate": AUTO, "available": ["a", "b"]}, "b"),
-    ],
-)
-def test_a_new_app_joins_the_app_whose_path_it_shares(own, theirs, facts, node):
-    assert beside(own, theirs, **facts) == node
-
-
-def test_a_new_app_does_not_start_on_an_empty_path_while_its_neighbour_is_down():
-    with pytest.raises(Refused):
-        beside(bind("/mnt/a"), bind("/mnt/a"), available=["a", "b"])
 
 
 def choose(reports):
