@@ -89,7 +89,7 @@ def inspect(version: AppVersion, is_import: bool = False) -> NodeReport:
     hardware = _devices(version) if is_import else _devices(version) | _external_volumes(version)
     new_networks, special_networks = _external_networks(version)
 
-    problems = list(_missing_hardware(hardware))
+    problems = [f"it does not have {name}" for name, exists in sorted(hardware.items()) if not exists]
     problems += _software_problems(version)
     problems += _data_problems(app, version)
     problems += [str(violation) for violation in app.violations(version)]
@@ -102,6 +102,7 @@ def inspect(version: AppVersion, is_import: bool = False) -> NodeReport:
 
     sent = app.data_state().sent
     to_send = [path for path, file in version.files.items() if _must_send(path, file, sent.get(path))]
+    changed = [path for path, file in version.files.items() if sent.get(path) != file.digest]
     problems += _mounts_in_the_way(to_send)
     return NodeReport(
         problems=problems,
@@ -110,7 +111,7 @@ def inspect(version: AppVersion, is_import: bool = False) -> NodeReport:
         new_paths=[path for path in host_paths if not os.path.lexists(path)],
         disks=_disks(app, host_paths),
         files_to_send=to_send,
-        kept_files=sorted(_changed_files(version, sent) - set(to_send)),
+        kept_files=sorted(set(changed) - set(to_send)),
         dependents=sorted(_name_of(container) for container in others if _is_dependent(container, version)),
         installed=installed.id if installed else "",
         free=files.free_bytes(app.folder) + _interrupted_upload_size(app),
@@ -121,16 +122,6 @@ def inspect(version: AppVersion, is_import: bool = False) -> NodeReport:
         new_networks=new_networks,
         special_networks=special_networks,
     )
-
-
-def _missing_hardware(hardware: dict[str, bool]) -> Iterator[str]:
-    for name, exists in sorted(hardware.items()):
-        if not exists:
-            yield f"it does not have {name}"
-
-
-def _changed_files(version: AppVersion, sent: dict[str, str]) -> set[str]:
-    return {path for path, file in version.files.items() if sent.get(path) != file.digest}
 
 
 def _is_on_share(path: str) -> bool:
