@@ -380,7 +380,7 @@ class SimulatedCluster(Cluster):
                 former.running = None
             self._start(self.nodes[self.labels[label]])
 
-    def preflight_inspect(self, node, version):
+    def preflight_inspect(self, node, version, is_import=False):
         assert "hunter2" not in version.to_text()
         installed = node.installed.id if node.installed else ""
         return NodeReport(installed=installed, has_data=FOLDER in node.data, disks={PHOTOS: f"/{node.name}"})

@@ -162,6 +162,8 @@ class _Converter:
                 continue
             if use.source and service_data.within(use.source, source or self.folder):
                 note = f"{path} is one directory for {name} and {use.app}"
+                if self.deployed[use.app].version.replicate:  # its folder leaves the node in a failover
+                    self.result.problems.append(f"{path} is data of {use.app}, which is replicated; mount another path")
             elif use.source:
                 note = f"{use.app} has its own copy of {path}; to share it, mount an absolute path in both"
             else:

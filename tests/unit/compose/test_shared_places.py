@@ -115,5 +115,13 @@ def test_a_folder_that_another_app_mounts_is_not_deleted(site):
         plan_removal(facts, with_data=True, timeout=1)
 
 
+def test_the_folder_of_a_replicated_app_is_not_shared(site):
+    site.deploy("films", "../media")
+    films = site.records["films"]
+    site.records["films"] = replace(films, version=replace(films.version, replicate="auto"))
+    site.deploy("books", "../media")
+    assert site.converted.problems
+
+
 def test_a_place_is_shown_as_it_was_written(site):
     assert locations.as_written("films", site.deploy("apps/films", "../../media")) == "../../media"

@@ -40,7 +40,7 @@ class NodeReport:
     :param disks: as `AppVersion.disks`
     :param files_to_send: the project's files that the node needs
     :param kept_files: those that have changed in the project, but whose copy on the node counts
-    :param dependents: the other containers that use the app's host paths, volumes or networks
+    :param dependents: the other containers that use the app's folder, host paths, volumes or networks
     :param installed: the ID of the app's version on the node
     :param free: bytes, where the app's folder is; with those of an interrupted upload, which the next one deletes
     :param memory: the node's total, in bytes
@@ -290,7 +290,7 @@ def _is_dependent(container: dict[str, Any], version: AppVersion) -> bool:
             return True
         source = mount["Source"]
         overlaps = any(within(source, path) or within(path, source) for path in version.host_data())
-        if overlaps and not is_system_path(source):
+        if within(source, App(version.name).folder) or (overlaps and not is_system_path(source)):
             return True
     return False
 
