@@ -109,6 +109,7 @@ class SimulatedNode:
     def add_container(self, name, **fields):
         networks = {"Networks": {"bridge": {}}}
         defaults = {"Labels": {}, "Mounts": [], "Ports": [], "NetworkSettings": networks, "RestartCount": 0}
+        defaults["State"] = "running"
         details = {"StartedAt": LONG_AGO, "FinishedAt": LONG_AGO, "Error": "", "OOMKilled": False, "ExitCode": 1}
         self.containers[name] = {"Id": name, "Names": [f"/{name}"], "details": details, **defaults, **fields}
 

@@ -794,7 +794,15 @@ def test_the_containers_that_share_data_or_a_network_depend_on_the_app(node, tmp
     node.add_container("volume", Mounts=[{"Name": "shop_db"}])
     for name, path in {"above": photos.parent, "below": photos / "2020", "beside": f"{photos}2", "root": "/"}.items():
         node.add_container(name, Mounts=[{"Source": str(path)}])
-    assert preflight.inspect(version_of(binds=[photos])).dependents == ["above", "below", "network", "volume"]
+    node.add_container("folder", Mounts=[{"Source": f"{node.folder}/parent/media"}])
+    assert preflight.inspect(version_of(binds=[photos])).dependents == ["above", "below", "folder", "network", "volume"]
+
+
+@pytest.mark.parametrize(("kind", "is_share"), [("nfs4", True), ("ext4", False)])
+def test_a_node_reports_the_paths_on_network_shares(node, monkeypatch, kind, is_share):
+    monkeypatch.setattr(preflight, "_mount_point", lambda path: "/mnt/nas")
+    monkeypatch.setattr(preflight.mounts, "known", lambda pid="self": {"/mnt/nas": kind})
+    assert bool(preflight.inspect(version_of(binds=["/mnt/nas/films"])).shares) == is_share
 
 
 @pytest.mark.parametrize(("name", "absent"), [("SUPERVISOR_SCRIPT", "/nonexistent"), ("COMPOSE_PLUGINS", [])])

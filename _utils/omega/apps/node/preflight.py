@@ -119,6 +119,8 @@ def _inspect(version: AppVersion, is_import: bool) -> NodeReport:
         free=files.free_bytes(app.folder) + _interrupted_upload_size(app),
         memory=os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"),
         adopted=_adopted_volumes(version),
+        shares=list(filter(_is_on_share, host_paths)),
+        new_networks=new_networks,
         special_networks=special_networks,
     )
 
