@@ -88,7 +88,7 @@ def roll_back(session: Session, name: str, request: RollbackRequest) -> None:
 
 
 def move(session: Session, name: str, target: str, timeout: int) -> None:
-    """Move an app after a confirmation. The same call completes an interrupted move.
+    """Move an app and its group after a confirmation. The same call completes an interrupted move.
 
     :raises Refused: the app cannot run on the target, or other containers depend on it
     :raises NodeError: the move has failed, and was rolled back
@@ -103,15 +103,17 @@ def move(session: Session, name: str, target: str, timeout: int) -> None:
             plan = plan_replica_move(cluster.site, cluster.placement, replicas, name, target, timeout)
             cluster.execute(plan)
             return
-    with cluster.lock(name, timeout):
+    with move_plan.lock(cluster, name, timeout) as group:
         if cluster.execute(move_plan.prepare(cluster, name, target, timeout)):
-            listing.record_move(session, name, target)
+            records = cluster.read_app_records()
+            for member in sorted(group & records.keys()):
+                listing.record_move(session, member, records[member].node)
 
 
 def remove(session: Session, name: str, timeout: int, with_data: bool) -> None:
     """Remove an app or stack after a confirmation. The arguments are those of `plan_removal`.
 
-    :raises Refused: ``reserved_name``, ``locked``
+    :raises Refused: ``reserved_name``, ``locked``, ``in_use``
     :raises CallError: ``not_found``: there is no such deployment
     :raises NodesFailed: a node that may have data to delete does not respond
     """
@@ -130,6 +132,8 @@ def _removal_facts(cluster: SshCluster, name: str, with_data: bool) -> RemovalFa
     holder = placement.holder(name)
     record = cluster.read_record(name)
     facts = RemovalFacts(name, is_deployed=False, holder=holder)
+    home = record.node if isinstance(record, AppRecord) else holder
+    facts = replace(facts, neighbours=_other_apps(cluster, name, home))
     if with_data:
         # The former nodes of an app have copies too. Any node may have the volumes of a stack.
         nodes = [node for node in cluster.site.addresses if holder in ("", node) or placement.node_id(node)]
@@ -151,7 +155,7 @@ def _removal_facts(cluster: SshCluster, name: str, with_data: bool) -> RemovalFa
     mounts = {f"folder {naming.folder_of(name)}": [holder or record.node]}
     for path in record.version.host_data():
         mounts[f"host path {path}"] = [holder or record.node]
-    facts = replace(facts, version=record.version, neighbours=_other_apps(cluster, name, record.node))
+    facts = replace(facts, version=record.version)
     return replace(facts, is_deployed=True, resources=[f"app {name}"], mounts=mounts)
 
 
