@@ -28,12 +28,14 @@ FILE = "file"
 DIRECTORY = "directory"
 LINK = "link"
 SPECIAL = "special file"
+SAME = "same"  # a file that an earlier pass of `file_mirror` has sent
 END = "end"
 BLOCK = 1 << 16  # bytes
 MAX_HEADER = 1 << 15  # bytes
 MAX_DEPTH = 100  # directories
 MAX_SKIPPED = 20  # paths in a `CopySummary`
 PERMISSIONS = 0o777  # without setuid and setgid
+DIRECTORY_PERMISSIONS = 0o3777  # here setgid only passes on the group
 _KINDS = {stat.S_IFREG: FILE, stat.S_IFDIR: DIRECTORY, stat.S_IFLNK: LINK}
 
 
@@ -45,7 +47,7 @@ class CopyError(ClassifiedFailure):
 class Header:
     """An entry of a stream. `size`: of a file, in bytes; `target`: of a link."""
 
-    kind: Annotated[str, schema.Matches("|".join([FILE, DIRECTORY, LINK, SPECIAL, END]))]
+    kind: Annotated[str, schema.Matches("|".join([FILE, DIRECTORY, LINK, SPECIAL, SAME, END]))]
     name: str = ""
     mode: int = 0
     uid: int = 0
@@ -192,7 +194,8 @@ def _changed(entry: StreamEntry) -> CopyError:
     return CopyError("changed", f"{entry.path} changed while it was read", "try again, or stop what writes it")
 
 
-def _check_depth(entry: StreamEntry, depth: int) -> None:
+def check_depth(entry: StreamEntry, depth: int) -> None:
+    """Raise CopyError for an entry that is more than MAX_DEPTH directories deep."""
     if depth > MAX_DEPTH:
         raise CopyError("too_large", f"{entry.path} is more than {MAX_DEPTH} directories deep", "copy it by itself")
 
@@ -202,11 +205,11 @@ def _check_depth(entry: StreamEntry, depth: int) -> None:
 
 def pack(entry: StreamEntry, depth: int = 0) -> Iterator[bytes]:
     """Yield the stream of a file or tree, without entries that vanish meanwhile. Raise CopyError or OSError."""
-    _check_depth(entry, depth)
+    check_depth(entry, depth)
     status = entry.status()
     if not status:
         return
-    header = _header(entry, status)
+    header = header_of(entry, status)
     if header.kind == FILE:
         yield from _pack_file(entry)
     elif header.kind == DIRECTORY:
@@ -223,7 +226,7 @@ def pack(entry: StreamEntry, depth: int = 0) -> Iterator[bytes]:
 
 def _pack_file(entry: StreamEntry) -> Iterator[bytes]:
     with entry.open_file() as file:
-        header = _header(entry, os.fstat(file.fileno()))
+        header = header_of(entry, os.fstat(file.fileno()))
         yield header.encode()
         try:
             yield from read_content(file, header)
@@ -231,7 +234,8 @@ def _pack_file(entry: StreamEntry) -> Iterator[bytes]:
             raise _changed(entry) from None
 
 
-def _header(entry: StreamEntry, status: os.stat_result) -> Header:
+def header_of(entry: StreamEntry, status: os.stat_result) -> Header:
+    """Return the header of an entry, without the target of a link."""
     mode = status.st_mode & PERMISSIONS
     return Header(_kind_of(status), entry.name, mode, status.st_uid, status.st_gid, status.st_mtime, status.st_size)
 
@@ -273,7 +277,8 @@ def read_header(stream: IO[bytes]) -> Header:
             raise ValueError(f"{header.name!r} is not the name of a file")
     except (ValueError, RecursionError) as error:
         raise CopyError("invalid_stream", f"invalid data: {error}", "the sender may be compromised") from None
-    return replace(header, mode=header.mode & PERMISSIONS)
+    allowed = DIRECTORY_PERMISSIONS if header.kind == DIRECTORY else PERMISSIONS
+    return replace(header, mode=header.mode & allowed)
 
 
 def read_content(stream: IO[bytes], header: Header) -> Iterator[bytes]:
@@ -326,7 +331,7 @@ class Unpacker:
         return names[0] != "" and ups < depth and ".." not in names[ups:]
 
     def _write(self, target: StreamEntry, header: Header, depth: int) -> None:
-        _check_depth(target, depth)
+        check_depth(target, depth)
         if header.kind == FILE:
             self._write_file(target, header)
         elif header.kind == DIRECTORY:
@@ -343,7 +348,7 @@ class Unpacker:
     def _write_directory(self, target: StreamEntry, header: Header, depth: int) -> None:
         is_new = not target.kind()
         if is_new:
-            os.mkdir(target.name, header.mode | stat.S_IRWXU, dir_fd=target.directory)
+            os.mkdir(target.name, header.mode & PERMISSIONS | stat.S_IRWXU, dir_fd=target.directory)
         with target.open_directory() as descriptor:
             if is_new:
                 self.set_attributes(descriptor, target, header, None)

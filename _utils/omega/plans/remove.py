@@ -52,6 +52,7 @@ def plan_removal(facts: RemovalFacts, with_data: bool, timeout: int) -> Plan:
     plan = Plan(interrupt_hint="Run the same command again to finish the removal.")
     if facts.version:
         plan.notes += _warnings(facts.version, facts.neighbours, with_data)
+        plan.notes.append(f"to run it under plain Compose, first: rpiomega export {name} [HOST:]FOLDER")
     if facts.is_deployed:
         plan.operations.append(RemoveServices(name, facts.resources, timeout))
 
@@ -71,7 +72,7 @@ def plan_removal(facts: RemovalFacts, with_data: bool, timeout: int) -> Plan:
     for node, copies in sorted(facts.copies.items()):
         for copy in copies:
             kept.setdefault(copy, []).append(node)
-    plan.follow_up.append(ReportRemoval(name, kept, with_data))
+    plan.follow_up.append(ReportRemoval(name, kept, with_data, is_app=bool(facts.version)))
     return plan
 
 
@@ -174,6 +175,7 @@ class ReportRemoval(Operation):
     name: str
     kept: Mapping[str, list[str]]
     with_data: bool
+    is_app: bool = False
 
     def describe(self) -> list[str]:
         return [f"keep {location}" for location in self._locations()]
@@ -185,6 +187,9 @@ class ReportRemoval(Operation):
         if self.kept and not self.with_data:
             backups = "the backups still include this data; " if cluster.site.backed_up else ""
             cluster.say(f"{backups}to delete it, except host paths: rpiomega rm {self.name} --volumes")
+        if self.is_app and not self.with_data:
+            cluster.say("the folder that you deployed does not have this data")
+            cluster.say(f"to take it with you, deploy again, then: rpiomega export {self.name} [HOST:]FOLDER")
 
     def _locations(self) -> list[str]:
         anywhere = "each node that ran its service"

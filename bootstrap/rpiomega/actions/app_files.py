@@ -16,6 +16,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
+from omega.apps.naming import APP_LABEL
 from omega.apps.node import control
 from omega.apps.node.file_access import ABSENT, AppFile, Owner, WriteOptions
 from omega.apps.records import in_progress
@@ -101,6 +102,11 @@ def config(session: Session, name: str, with_secrets: bool) -> dict[str, Any]:
     compose = escaped(record.version.compose) if isinstance(record, AppRecord) else record.compose
     compose = {key: section for key, section in compose.items() if section}
     return compose if with_secrets else redaction.redacted(compose, record.private_values)
+
+
+def is_app(compose: dict[str, Any]) -> bool:
+    """Return whether the result of `config` is that of an app."""
+    return any(APP_LABEL in service.get("labels", {}) for service in compose["services"].values())
 
 
 # -- cp ----------------------------------------------------------------------------------------------------

@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from rpiomega import paths
-from rpiomega.actions import states
+from rpiomega.actions import export, states
 from rpiomega.actions.remove import Removal, RemovalRequest, site_entry
 from rpiomega.errors import NodeError, Refused
 from rpiomega.node.mark import Mark
@@ -154,6 +154,9 @@ class Reset:
         if request.delete_data and not self.marked:
             cause = "no data was deleted: a board without rpiomega's mark could be any machine"
             raise Refused("unmarked", cause, "delete the data by hand")
+        apps = sorted({app for remains in self._remains.values() for app in remains.apps})
+        if apps:
+            export.offer(session, apps)
         if any(membership.swarm for membership in self.marked.values()):
             if self.whole_cluster:
                 session.say("The swarm ends: its services, secrets and configs are LOST.")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import copy
 import hashlib
 import io
+import json
 import math
 import os
 import stat
@@ -20,7 +21,7 @@ from omega.apps.mounts import bound_directory, normalized
 from omega.apps.naming import APP_LABEL
 from omega.apps.version import ALWAYS, ONCE, UNLESS_MODIFIED, AppVersion, ProjectFile, add_volume, keep_in_folder
 from omega.core import files, routes, service_data
-from rpiomega.apps import ingress
+from rpiomega.apps import ingress, local_root
 from rpiomega.apps.compose import Project, mount_problem, without_extensions
 from rpiomega.errors import BadInput
 
@@ -174,18 +175,45 @@ class _Converter:
             self.result.version.files[target] = ProjectFile(policy, hashlib.sha256(source).hexdigest())
             return target
 
-        checksum = "unreadable"
+        summary = SourceSummary(policy)
         try:
-            self.result.sizes[target] = _size_on_node(source)
-            is_large = self.result.sizes[target] > LARGE_UPLOAD
-            if is_large and policy == UNLESS_MODIFIED:  # a database or a disk image, not configuration
-                policy = ONCE
-            checksum = _checksum(source, policy, is_large)
+            summary = summarize(source, policy)
+        except PermissionError:
+            if policy != ONCE:  # the node may have such data already, and then nothing needs sudo
+                summary = summarize_as_root(source, policy)
         except OSError as error:
-            if policy != ONCE:  # such data may belong to another user, and the node may have it already
+            if policy != ONCE:
                 self.result.problems.append(f"cannot read {error.filename}: {error.strerror}")
-        self.result.version.files[target] = ProjectFile(policy, checksum)
+        self.result.sizes[target] = summary.size
+        self.result.version.files[target] = ProjectFile(summary.policy, summary.checksum)
         return target
+
+
+@dataclass(frozen=True)
+class SourceSummary:
+    """The `ProjectFile` of a file or tree, and the bytes that it takes on a node."""
+
+    policy: str
+    checksum: str = "unreadable"
+    size: int = 0
+
+
+def summarize(source: Path, policy: str) -> SourceSummary:
+    """Return the summary of a file or tree. Raise OSError."""
+    size = _size_on_node(source)
+    is_large = size > LARGE_UPLOAD
+    if is_large and policy == UNLESS_MODIFIED:  # a database or a disk image, not configuration
+        policy = ONCE
+    return SourceSummary(policy, _checksum(source, policy, is_large), size)
+
+
+def summarize_as_root(source: Path, policy: str) -> SourceSummary:
+    """Return the result of `summarize` for the files of another user. Raise BadInput."""
+    try:
+        return SourceSummary(**json.loads(local_root.read({"source": str(source), "policy": policy})))
+    except BadInput as error:
+        error.subject = str(source)
+        raise
 
 
 def _size_on_node(source: Path) -> int:
@@ -210,15 +238,17 @@ def _checksum(source: Path, policy: str, is_large: bool) -> str:
     return naming.digest(entries)
 
 
-def require_readable(source: Path) -> None:
-    """Raise BadInput unless all of a file or tree can be read."""
+def needs_root(source: Path) -> bool:
+    """Return whether this user may not read all of a file or tree. Raise BadInput if nobody can."""
     try:
         for path, status in _walk(source):
             if stat.S_ISREG(status.st_mode):
                 os.close(os.open(path, os.O_RDONLY))
+    except PermissionError:
+        return True
     except OSError as error:
-        hint = "to copy the data of another user, run the command with `sudo --preserve-env`"
-        raise BadInput(f"cannot read {error.filename}: {error.strerror}", hint) from None
+        raise BadInput(f"cannot read {error.filename}: {error.strerror}", "stop what changes it") from None
+    return False
 
 
 def write_archive(sources: Mapping[str, Path | bytes], target: IO[bytes]) -> None:

@@ -111,6 +111,11 @@ def locate(record: AppRecord, path: str, service: str = "") -> Location:
     return Location(file, services, users.pop() if len(users) == 1 else None, nested)
 
 
+def data_mounts(version: AppVersion) -> list[ServiceMount]:
+    """Return the mounts of all services, without those of the node's system and those in memory."""
+    return [mount for name in version.services for mount in _mounts(version, name) if mount.source]
+
+
 def as_written(app: str, source: str) -> str:
     """Return a path of the node as the app's Compose file writes it, such as ./data."""
     folder = naming.folder_of(app)

@@ -47,6 +47,7 @@ SECTIONS = {
         "stop": "Stop an app or some of its services.",
         "start": "Start a stopped app, or some of its services.",
         "move": "Move an app and its data to another node.",
+        "export": "Write an app with its data as a project for plain Compose.",
         "kept": "List, restore and delete the data that updates, restores, moves and failovers have kept.",
         "rm": "Remove an app or a stack.",
         "ssh": "Log in to a node, or run a command on it.",

@@ -103,12 +103,15 @@ def edit(session: Session, file: str, timeout: int) -> None:
 def config(session: Session, name: str, show_secrets: bool) -> None:
     """Print the Compose file that an app or a stack runs.
 
-    It is merged and resolved, and has the digests of the images and the paths on the node.
+    It is merged and resolved, and has the digests of the images and the paths on the node. It is for reading:
+    `rpiomega export` writes a project that Compose or `deploy` can run.
     """
     compose = app_files.config(session, name, show_secrets)
     if session.as_json:
         options.print_json(compose)
         return
+    if app_files.is_app(compose):
+        click.echo(f"# Only for reading. For a project that runs, with its data: rpiomega export {name} FOLDER")
     # Not `Session.say`, which shortens long lines.
     for line in yaml.safe_dump(compose, allow_unicode=True, width=sys.maxsize).splitlines():
         click.echo(report.escaped(line))

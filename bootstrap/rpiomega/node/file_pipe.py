@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import functools
 import json
 import sys
+from collections.abc import Callable
 from dataclasses import asdict, dataclass
 from typing import IO, Any, Optional
 
@@ -34,10 +36,15 @@ class FileFailure:
 
 def main(job: dict[str, Any]) -> int:
     """Run a `FileJob`; return 0, or 1 after printing a `FileFailure`."""
+    return serve(functools.partial(_run, schema.decode(FileJob, job, "job")))
+
+
+def serve(work: Callable[[IO[bytes]], None]) -> int:
+    """Call `work` with standard output; return 0, or 1 after printing a `FileFailure`."""
     output = sys.stdout.buffer
     sys.stdout = sys.stderr  # the status of a wait must not become part of the stream
     try:
-        _run(schema.decode(FileJob, job, "job"), output)
+        work(output)
     except Failure as error:
         failure = FileFailure(error.kind, error.message, error.hint)
     except OSError as error:

@@ -115,6 +115,10 @@ def _serve(job: dict[str, Any], received: float) -> int:
         from rpiomega.node import file_pipe
 
         return file_pipe.main(job["files"])
+    if "export" in job:
+        from rpiomega.node import export_pipe
+
+        return export_pipe.main(job["export"])
     board = Board(job.get("root", "/"), log=lambda text: emit("log", text=text), tell=emit)
     threading.Thread(target=_watch, args=(board,), daemon=True).start()
     # The workstation's time is this plus the board's monotonic clock, however long the steps take.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import subprocess
 import sys
 from collections.abc import Iterable, Iterator
 from dataclasses import asdict
@@ -12,7 +13,8 @@ from typing import IO, Any, cast
 from omega.apps.node.file_access import AppFile, WriteOptions
 from omega.core import file_stream
 from omega.core.file_stream import CopyError, CopySummary
-from rpiomega.errors import Refused, about_node
+from omega.core.process import last_line
+from rpiomega.errors import NodeError, Refused, about_node
 from rpiomega.node.file_pipe import STARTED, FileFailure, FileJob
 from rpiomega.remote import agent, boundary
 from rpiomega.remote.ssh import Remote
@@ -38,32 +40,47 @@ def upload(remote: Remote, file: AppFile, options: WriteOptions, chunks: Iterabl
     with _started(remote, FileJob(file, options)) as transfer:
         with contextlib.suppress(BrokenPipeError), transfer.to_node:  # the node's answer has the cause
             transfer.to_node.writelines(chunks)
-        return cast(CopySummary, _decode(CopySummary, transfer.from_node.read(MAX_SUMMARY)))
+        return cast(CopySummary, decode_answer(CopySummary, transfer.from_node.read(MAX_SUMMARY)))
 
 
 @contextlib.contextmanager
-def _started(remote: Remote, job: FileJob) -> Iterator[_Transfer]:
-    with about_node(remote.name), contextlib.closing(_Transfer(remote, job)) as transfer:
-        if transfer.from_node.readline(len(STARTED)) != STARTED:
-            raise boundary.invalid("the copy did not start")
-        yield transfer
+def _started(remote: Remote, job: FileJob) -> Iterator[Transfer]:
+    with about_node(remote.name):
+        process = agent.pipe(remote, {"files": asdict(job)})
+        with contextlib.closing(Transfer(process, remote)) as transfer:
+            transfer.wait_until_started()
+            yield transfer
 
 
-class _Transfer:
-    """The process of a job. If it fails, reading `from_node` raises its error in place of the end of the file."""
+class Transfer:
+    """The process of a job. If it fails, reading `from_node` raises its error in place of the end of the file.
 
-    def __init__(self, remote: Remote, job: FileJob) -> None:
+    :param remote: None for a process that sudo runs on the workstation
+    """
+
+    def __init__(self, process: subprocess.Popen[bytes], remote: Remote | None) -> None:
         self._remote = remote
-        self._process = agent.pipe(remote, {"files": asdict(job)})
-        self._output = boundary.Output(self._process, remote.at, SILENCE_TIMEOUT, sys.maxsize)
+        self._process = process
+        self._output = boundary.Output(process, remote.at if remote else "sudo", SILENCE_TIMEOUT, sys.maxsize)
         self.to_node = cast(IO[bytes], self._process.stdin)
         self.from_node = file_stream.as_file(self._chunks())
 
+    def wait_until_started(self) -> None:
+        """Wait until the process has accepted its job."""
+        if self.from_node.readline(len(STARTED)) != STARTED:
+            raise boundary.invalid("the copy did not start")
+
+    def reset_timeout(self) -> None:
+        """Start the timeout again, after a time in which the process had no reason to answer."""
+        self._output.reset_timeout()
+
     def close(self) -> None:
+        """End the process."""
         with contextlib.suppress(BrokenPipeError):
             self.to_node.close()
         self._output.abort()
-        self._remote.ended(self._process)
+        if self._remote:
+            self._remote.ended(self._process)
 
     def _chunks(self) -> Iterator[bytes]:
         for chunk in self._output.chunks():
@@ -73,13 +90,17 @@ class _Transfer:
             return
         stderr = self._output.stderr
         reports = [line for line in stderr.splitlines() if line.startswith(b"{")]  # sudo may add warnings
-        if not reports:
+        if not reports and self._remote:
             raise agent.launch_error(self._process.returncode, stderr.decode(errors="replace"), self._remote)
-        failure = _decode(FileFailure, reports[-1])
+        if not reports:
+            hint = "run the command in a terminal, as a user who may use sudo; or name HOST:FOLDER"
+            raise NodeError(f"cannot write as root: {last_line(stderr)}", hint)
+        failure = decode_answer(FileFailure, reports[-1])
         raise Refused(failure.kind, failure.message, failure.hint)
 
 
-def _decode(kind: type, data: bytes) -> Any:
+def decode_answer(kind: type, data: bytes) -> Any:
+    """Return the validated value of a process's JSON. Raise `boundary.invalid`."""
     try:
         value = json.loads(data)
     except (ValueError, RecursionError):

@@ -44,6 +44,7 @@ class NodeReport:
     :param free: bytes, where the app's folder is; with those of an interrupted upload, which the next one deletes
     :param memory: the node's total, in bytes
     :param adopted: {a volume from before that the app will copy: the volume that will keep the original}
+    :param contents: {a mounted path or a volume in the app's folder that exists: whether it has content}
     """
 
     problems: list[str] = field(default_factory=list)
@@ -58,6 +59,7 @@ class NodeReport:
     free: int = 0
     memory: int = 0
     adopted: dict[str, str] = field(default_factory=dict)
+    contents: dict[str, bool] = field(default_factory=dict)
 
 
 def inspect(version: AppVersion) -> NodeReport:
@@ -97,7 +99,14 @@ def inspect(version: AppVersion) -> NodeReport:
         free=files.free_bytes(app.folder) + _interrupted_upload_size(app),
         memory=os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"),
         adopted=_adopted_volumes(version),
+        contents=_contents(app, version),
     )
+
+
+def _contents(app: App, version: AppVersion) -> dict[str, bool]:
+    """The version does not yet have the volumes that its images declare."""
+    paths = [*version.paths(), *glob.glob(f"{app.folder}/volumes/*")]
+    return {path: has_content(path) for path in paths if os.path.exists(path)}
 
 
 def _adopted_volumes(version: AppVersion) -> dict[str, str]:

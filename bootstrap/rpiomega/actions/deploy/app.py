@@ -16,8 +16,7 @@ from omega.apps.node.images.images import ImageFacts
 from omega.apps.node.preflight import NodeReport
 from omega.apps.records.in_progress import DeploymentProgress
 from omega.apps.records.record_store import AppRecord, AppRoutes
-from omega.apps.version import ONCE
-from omega.core import image_names, units
+from omega.core import image_names
 from omega.plans.deploy import (
     DeployFacts,
     beside_shared_paths,
@@ -39,7 +38,7 @@ from omega.plans.facts import (
 )
 from rpiomega.actions import replication
 from rpiomega.actions.build import Builds
-from rpiomega.actions.deploy import pins
+from rpiomega.actions.deploy import origins, pins
 from rpiomega.actions.deploy.cluster import SshCluster
 from rpiomega.actions.deploy.consent import PermissionRequest
 from rpiomega.actions.deploy.lock import DeploymentLock
@@ -48,7 +47,6 @@ from rpiomega.actions.deploy.upload import PendingUpload, send_files
 from rpiomega.apps import address, compose, ingress
 from rpiomega.apps import app as apps
 from rpiomega.apps.compose import OFF, Project
-from rpiomega.apps.locations import notation
 from rpiomega.apps.names import NamePlan
 
 
@@ -134,7 +132,7 @@ class AppDeployment:
             return False
         if not report.problems and not PendingUpload(self.converted, report).confirm(self.session, node):
             return False
-        cluster.say(*self._notes(node, report))
+        cluster.say(*(f"note: {note}" for note in self.project.notes))
         if not report.problems:
             earlier = self.previous or read_removed(cluster, node, self.version.name, report)
             self.version = with_uses(cluster, node, self.version, earlier.version if earlier else None)
@@ -146,6 +144,8 @@ class AppDeployment:
         if not admitted:
             return False
         record = admitted
+        if not origins.confirm(self.session, record, self.old, self.converted.sources, report):
+            return False
         self.lock.publish(replace(progress, phase="starting"))
         sources = self.converted.sources
         facts = DeployFacts(cluster.site, cluster.placement, record, self.previous, report, sources, self.started)
@@ -267,23 +267,3 @@ class AppDeployment:
 
         version = replace(version, forwards=routes.forwards)
         return replace(record, version=version, routes=AppRoutes(routes.labels, routes.extension))
-
-    def _notes(self, node: str, report: NodeReport) -> Iterator[str]:
-        sources = self.converted.sources
-        for note in self.project.notes:
-            yield f"note: {note}"
-        for path in report.new_paths:
-            yield f"note: {path} does not exist on {node}, and starts as an empty directory"
-        for volume, original in report.adopted.items():
-            yield f"note: the app gets a copy of volume {volume}; {node} keeps the original as volume {original}"
-
-        directories = {path for path, file in self.version.files.items() if file.policy == ONCE}
-        if directories - set(report.files_to_send):
-            yield "note: the writable directories were copied once; the node's copies count (`rpiomega help files`)"
-        for path in sorted(sources.keys() & report.kept_files):
-            file = notation(self.project.name, f"{path}/FILE" if path in directories else path)
-            yield f"warning: your changes to {sources[path]!s} are not deployed; use `rpiomega edit {file}`, or `cp`"
-        for path in sorted(directories & set(report.files_to_send)):
-            size = units.size(self.converted.sizes.get(path, 0))
-            copy = notation(self.project.name, path)
-            yield f"note: {sources[path]!s} ({size}) is copied once; then `rpiomega cp` and `edit` reach it as {copy}"

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Mapping
 from pathlib import Path
+from typing import IO
 
 from omega.apps import naming
 from omega.apps.node.preflight import NodeReport
+from omega.apps.version import ONCE
 from omega.core import process, units
 from rpiomega.actions.build import stream
 from rpiomega.actions.managers import connect
-from rpiomega.apps.app import LARGE_UPLOAD, Conversion, require_readable, write_archive
-from rpiomega.errors import NodeError
+from rpiomega.apps import local_root
+from rpiomega.apps.app import LARGE_UPLOAD, Conversion, needs_root, summarize_as_root, write_archive
+from rpiomega.errors import BadInput, NodeError
 from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import shell
 
@@ -20,7 +24,7 @@ _ALTERNATIVE = "put the files on a disk or share of the node, and mount that pat
 
 
 class PendingUpload:
-    """The files and directories of a project that a node lacks, according to its report. `size`: bytes."""
+    """The files and directories of a project that a node lacks, according to its report."""
 
     def __init__(self, converted: Conversion, report: NodeReport) -> None:
         self._free = report.free
@@ -28,7 +32,11 @@ class PendingUpload:
         for path, source in converted.sources.items():
             if isinstance(source, Path) and path in report.files_to_send:
                 self._sizes[source] = converted.sizes.get(path, 0)
-        self.size = sum(self._sizes.values())
+
+    @property
+    def size(self) -> int:
+        """The bytes to send."""
+        return sum(self._sizes.values())
 
     def problems(self) -> list[str]:
         """Return a message with a hint if the files do not fit, as for `NodeReport.problems`."""
@@ -39,8 +47,12 @@ class PendingUpload:
 
     def confirm(self, session: Session, node: str) -> bool:
         """Return whether to send the files. Raise BadInput if one cannot be read, or nobody can be asked."""
-        for source in self._sizes:
-            require_readable(source)
+        for source in filter(needs_root, self._sizes):
+            session.say(f"{source} has files of another user, so sudo reads it")
+            if not session.dry_run:
+                self._sizes[source] = summarize_as_root(source, ONCE).size
+        for problem in self.problems():
+            raise BadInput(problem, subject=node)
         if self.size <= LARGE_UPLOAD or session.yes:
             return True
         statement = f"{self._describe()} would be copied to {node}, which has {units.size(self._free)} free"
@@ -65,7 +77,18 @@ def send_files(session: Session, node: str, app: str, sources: Mapping[str, Path
         mv {incoming}.part {incoming}
         sync -f {incoming}
     """
-    code, output = stream(session, connect(session, node), script, lambda sink: write_archive(sources, sink))
+    is_foreign = any(needs_root(source) for source in sources.values() if isinstance(source, Path))
+    write = functools.partial(_write_as_root if is_foreign else write_archive, sources)
+    code, output = stream(session, connect(session, node), script, write)
     if code:
         cause = f"cannot copy the project's files: {process.last_line(output)}"
         raise NodeError(cause, "see `df -h`", subject=node)
+
+
+def _write_as_root(sources: Mapping[str, Path | bytes], target: IO[bytes]) -> None:
+    paths = {path: str(source) for path, source in sources.items() if isinstance(source, Path)}
+    contents = {path: source.hex() for path, source in sources.items() if isinstance(source, bytes)}
+    try:
+        local_root.read({"paths": paths, "contents": contents}, target)
+    except BadInput as error:
+        raise OSError(error.message) from None  # `stream` reports it

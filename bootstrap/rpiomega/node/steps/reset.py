@@ -7,9 +7,11 @@ import os
 import re
 from dataclasses import dataclass, field
 
+from omega.apps import naming
 from omega.apps.naming import APP_LABEL
 from omega.core import consul_agent, layout, mounts, service_data
 from omega.core import files as core_files
+from omega.core.schema import Name
 from rpiomega.node import apt, mark, salt_onedir, salt_pip, service
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
@@ -112,10 +114,14 @@ BOOTSTRAP_FOLDERS = (
 
 @dataclass(frozen=True)
 class Remains:
-    """What a reset leaves on a board, as path -> description. `data` is the part that `DeleteNodeData` deletes."""
+    """What a reset leaves on a board, as path -> description. `data` is the part that `DeleteNodeData` deletes.
+
+    :param apps: those that are installed on the board
+    """
 
     data: dict[str, str] = field(default_factory=dict)
     other: dict[str, str] = field(default_factory=dict)
+    apps: list[Name] = field(default_factory=list)
 
 
 def read_remains(board: Board) -> Remains:
@@ -128,7 +134,8 @@ def read_remains(board: Board) -> Remains:
         data[docker_root] = f"Docker's images, containers and volumes (named volumes: {', '.join(named) or 'none'})"
     if _content(board, containerd_root, CONTAINERD_CONTENT):
         data[containerd_root] = "containerd's images and container file systems"
-    return Remains(data, _existing(board, KEPT))
+    apps = [path.split("/")[-2] for path in board.glob(f"{layout.APP_VERSIONS}/*/compose.json")]
+    return Remains(data, _existing(board, KEPT), [app for app in apps if not naming.is_sealed(app)])
 
 
 @dataclass
