@@ -43,6 +43,7 @@ nav:
       - how-to/updates.md
       - how-to/popular-apps.md
       - how-to/files.md
+      - how-to/export.md
       - how-to/stacks.md
       - how-to/build.md
       - how-to/ci.md

@@ -1,0 +1,131 @@
+"""The decisions of `export`: what is copied where, how the app is reached, and that it starts again."""
+
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+import yaml
+
+from omega.apps import naming
+from omega.apps.node import control
+from omega.apps.records.record_store import AppRecord, AppRoutes
+from omega.apps.trees import Tree
+from omega.apps.version import Forward
+from rpiomega.actions import export
+from rpiomega.apps import app, compose, plain_project
+from rpiomega.apps.plain_project import Surroundings
+from rpiomega.errors import NodeError, Stopped
+from rpiomega.remote.session import Session
+
+FOLDER = naming.folder_of("shop")
+IMAGE = "nginx:1@sha256:" + "1" * 64
+
+
+def bind(source, **settings):
+    return {"type": "bind", "source": str(source), "target": f"/mnt{source}", **settings}
+
+
+@pytest.fixture
+def record(tmp_path):
+    def build(*mounts, image=IMAGE, volumes=None, networks=None, **service):
+        model = {section: {} for section in compose.SECTIONS}
+        model.update(name="shop", volumes=volumes or {}, networks=networks or {})
+        model["services"] = {"web": {"image": "nginx:1", "volumes": list(mounts), **service}}
+        version = app.convert(compose.Project([tmp_path / "compose.yaml"], model, {}, "", [])).version
+        return AppRecord(0, 0, version=version.with_images({"web": image}, {}), node="a")
+
+    return build
+
+
+def convert(record, **surroundings):
+    project = plain_project.convert(record, Surroundings(**surroundings))
+    return project, yaml.safe_load(project.texts()["compose.yaml"])
+
+
+def test_all_data_is_in_the_folder_whatever_docker_calls_it(record, tmp_path):
+    volumes = {"db": {"name": "another-name"}, "old": {"name": "legacy", "external": True}}
+    mounts = [{"type": "volume", "source": key, "target": f"/{key}"} for key in volumes]
+    mounts += [bind(tmp_path / "data"), bind(tmp_path / "data/inner"), bind("/srv/shop"), bind("/srv/shop/films")]
+    project, document = convert(record(*mounts, volumes=volumes), left=["/srv/shop/films"])
+    assert project.trees == {
+        "volumes/db": Tree(f"{FOLDER}/volumes/db"),
+        "volumes/old": Tree("legacy"),
+        "data": Tree(f"{FOLDER}/project/data"),
+        "host/srv/shop": Tree("/srv/shop", ["films"]),
+    }
+    written = document["services"]["web"]["volumes"]
+    expected = ["./volumes/db", "./volumes/old", "./data", "./data/inner", "./host/srv/shop", "/srv/shop/films"]
+    assert [mount["source"] for mount in written] == expected
+    assert not any(mount["bind"]["create_host_path"] for mount in written)
+    assert "rpiomega" not in str(document).replace(str(tmp_path), "")
+
+
+@pytest.mark.parametrize("name", ["", "volumes", "compose.yaml", ".env"])
+def test_the_apps_files_cannot_take_the_place_of_the_exports(record, tmp_path, name):
+    project, _ = convert(record(bind(tmp_path / name)))
+    assert list(project.trees) == [f"project/{name}".rstrip("/")]
+
+
+def test_a_built_image_is_copied_and_a_pulled_one_is_pinned(record):
+    assert convert(record())[0].pins == {"web": IMAGE}
+    built = f"192.168.1.10:{plain_project.image_names.built_images.PORTS['pull']}/shop/web@sha256:1"
+    project, document = convert(record(image=built))
+    assert project.images == {"images/web": built}
+    assert "192.168" not in str(document)
+
+
+@pytest.mark.parametrize(
+    ("labels", "address"), [({}, None), ({"traefik.http.routers.a.middlewares": "b"}, "127.0.0.1")]
+)
+def test_a_route_becomes_a_port_that_keeps_a_login_private(record, labels, address):
+    routed = record(ports=[{"target": 22, "published": "22", "host_ip": "192.168.1.11"}])
+    routed = replace(routed, version=replace(routed.version, forwards=[Forward("web", 80)]), routes=AppRoutes(labels))
+    project, document = convert(routed, addresses=["192.168.1.11"])
+    ports = document["services"]["web"]["ports"]
+    assert [(port["target"], port.get("host_ip")) for port in ports] == [(22, None), (80, address)]
+    assert any(ports[1]["published"] in note for note in project.notes)
+
+
+def test_an_external_network_stays_only_if_another_app_uses_it(record):
+    networked = record(networks={"proxy": {"name": "proxy", "external": True}})
+    assert convert(networked)[1]["networks"] == {"proxy": {}}
+    assert convert(networked, others=[networked.version])[1]["networks"]["proxy"]["external"]
+
+
+@pytest.mark.parametrize(
+    ("mode", "left"),
+    [("auto", {"/srv/films"}), ("all", set()), ("none", {"/srv/db", "/srv/films", "/srv/settings"})],
+)
+def test_own_data_comes_along_whatever_its_size(record, mode, left):
+    mounts = [bind("/srv/db"), bind("/srv/films", read_only=True), bind("/srv/settings", read_only=True)]
+    sizes = {"/srv/db": 10**12, "/srv/films": 10**12, "/srv/settings": 100}
+    deployed = SimpleNamespace(record=record(*mounts), node="a", cluster=SimpleNamespace(query=lambda *_: sizes))
+    assert export._paths_left(deployed, [], mode).keys() == left
+
+
+def stop_and_fail(record, error, start_error=None):
+    """Return the calls and the error of an export that fails while its app is stopped."""
+    calls = []
+
+    def call(_node, function, _name, services, *_):
+        calls.append((function, services))
+        if function is control.start and start_error:
+            raise start_error
+
+    cluster = SimpleNamespace(session=Session(), call=call, say=print)
+    request = export.ExportRequest("shop", export.Destination("out"), leave_stopped=True)
+    deployed = SimpleNamespace(record=record(), node="a", cluster=cluster)
+    with pytest.raises(type(error)), export._stopped(deployed, ["web"], request):
+        raise error
+    return calls
+
+
+@pytest.mark.parametrize("error", [NodeError("lost"), KeyboardInterrupt()], ids=["failure", "interrupt"])
+def test_the_app_starts_again_after_a_failure(record, error):
+    assert stop_and_fail(record, error) == [(control.stop, []), (control.start, ["web"])]
+
+
+def test_an_app_that_stays_stopped_is_named(record):
+    error = KeyboardInterrupt()
+    stop_and_fail(record, error, start_error=Stopped())
+    assert "rpiomega start shop" in error.__notes__[0]
