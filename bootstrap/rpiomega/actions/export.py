@@ -248,7 +248,7 @@ def offer(session: Session, apps: list[str]) -> None:
     session.say(
         f"The reset stops {', '.join(apps)}. The folders that you deployed do not have the current data.",
         "To run an app under plain Compose, export it first:",
-        *(f"  rpiomega export {name} [HOST:]FOLDER --leave-stopped{session.site_option}" for name in apps),
+        *(f"  rpiomega export {name} --leave-stopped [HOST:]FOLDER{session.site_option}" for name in apps),
     )
     if session.dry_run or not session.ask("Export now, and leave the apps stopped?", default=False):
         return

@@ -142,7 +142,7 @@ def test_files_follow_the_project_and_data_is_copied_once(app):
         app.write(file, "first")
     os.chown(app.folder / "db/rows", 1234, 99)
     (app.folder / "db/rows").chmod(0o640)
-    app.deploy()
+    app.deploy("--yes")  # the volume starts empty
     assert app.host.run(f"stat -c '%u %g %a' {app.data}/project/db/rows") == "1234 99 640"
     assert app.host.run(f"stat -c %a {app.data}") == "700"
 

@@ -1,13 +1,16 @@
 """The size of an upload: what is read for it, what is asked, and what is refused."""
 
+import io
 import os
+import tarfile
 
 import pytest
 
+from omega.apps import naming
 from omega.apps.node.preflight import NodeReport
 from omega.core import files
-from rpiomega.actions.deploy.upload import PendingUpload
-from rpiomega.apps import app, compose
+from rpiomega.actions.deploy.upload import PendingUpload, _write_as_root
+from rpiomega.apps import app, compose, local_root
 from rpiomega.errors import BadInput
 from rpiomega.remote.session import Session
 
@@ -59,3 +62,14 @@ def test_only_a_large_upload_needs_consent(convert):
 def test_a_change_of_large_files_is_noticed(convert):
     assert convert(2 * GB).version.files == convert(2 * GB).version.files
     assert convert(2 * GB).version.files != convert(3 * GB).version.files
+
+
+def test_the_files_of_another_user_are_measured_and_packed_by_a_program_of_its_own(tmp_path, monkeypatch):
+    monkeypatch.setattr(local_root.os, "geteuid", lambda: 0)  # so that the test needs no sudo
+    (tmp_path / "rows").write_text("row")
+    assert app.summarize_as_root(tmp_path / "rows", "always") == app.summarize(tmp_path / "rows", "always")
+    with (tmp_path / "archive").open("wb") as target:
+        _write_as_root({"/db": tmp_path / "rows", "/secret": b"\xff"}, target)
+    with tarfile.open(fileobj=io.BytesIO((tmp_path / "archive").read_bytes())) as archive:
+        contents = [archive.extractfile(naming.staged_name(path)).read() for path in ("/db", "/secret")]
+    assert contents == [b"row", b"\xff"]

@@ -9,6 +9,7 @@ from click.testing import CliRunner
 from fake_node import FakeNode
 
 from omega.core import layout, mounts
+from rpiomega.actions import export
 from rpiomega.commands import cli
 from rpiomega.errors import CallError
 from rpiomega.node import mark
@@ -242,3 +243,15 @@ def test_a_formula_with_local_changes_counts_as_data(board):
     board.shell.must(["git", "init", "--quiet", str(tree)], "")
     (tree / "mine.sls").touch()
     assert "/srv/rpiomega/formula/mine.sls" in run(RemoveSalt(), board)
+
+
+def test_the_apps_are_exported_before_anything_changes(cluster, monkeypatch):
+    cluster.answers[read_remains] = Remains(apps=["shop"])
+    assert "rpiomega export shop" in cluster.reset("--all", "--dry-run").output
+
+    monkeypatch.setattr("rpiomega.remote.session.Session.ask", lambda *_, default: True)
+    monkeypatch.setattr("builtins.input", lambda _: "pi@nas:apps")
+    monkeypatch.setattr(export, "export", lambda _, request: cluster.changes.append(("", request)))
+    assert cluster.reset("--all", "--yes").exit_code == 0
+    destination = export.Destination("apps/shop", "nas", "pi")
+    assert cluster.changes[0] == ("", export.ExportRequest("shop", destination, leave_stopped=True))
