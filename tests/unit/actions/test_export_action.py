@@ -84,11 +84,13 @@ def test_a_route_becomes_a_port_that_keeps_a_login_private(record, labels, addre
     ports = document["services"]["web"]["ports"]
     assert [(port["target"], port.get("host_ip")) for port in ports] == [(22, None), (80, address)]
     assert any(ports[1]["published"] in note for note in project.notes)
+    assert compose.converted_problems(project.texts()["compose.yaml"]) == []
 
 
 def test_an_external_network_stays_only_if_another_app_uses_it(record):
     networked = record(networks={"proxy": {"name": "proxy", "external": True}})
     assert convert(networked)[1]["networks"] == {"proxy": {}}
+    assert compose.converted_problems(convert(networked)[0].texts()["compose.yaml"]) == []
     assert convert(networked, others=[networked.version])[1]["networks"]["proxy"]["external"]
 
 
