@@ -24,7 +24,6 @@ from rpiomega.apps.plain_project import PlainProject, Surroundings
 from rpiomega.errors import BadInput, Refused, Stopped
 from rpiomega.node import export_pipe
 from rpiomega.node.export_pipe import ReadRequest, WriteRequest
-from rpiomega.remote import ssh_config
 from rpiomega.remote.export_transfer import Reader, Writer
 from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import Pool, Remote
@@ -159,9 +158,7 @@ def _connect(session: Session, destination: Destination, stack: contextlib.ExitS
     if destination.host in session.site.nodes and not destination.user:
         return session.node(destination.host).remote
     settings = session.pool.settings
-    options = ["-F", str(settings.config)] if settings.config else []
-    user = destination.user or ssh_config.value(ssh_config.effective(["ssh", *options, destination.host]), "user")
-    pool = stack.enter_context(Pool(replace(settings, user=user, port=22), session.warn))
+    pool = stack.enter_context(Pool(replace(settings, user=destination.user or settings.user), session.warn))
     remote = pool.remote([destination.host])
     remote.connect(0)
     return remote
@@ -237,7 +234,7 @@ def _say_next_steps(session: Session, name: str, request: ExportRequest, is_runn
         session.say(f"what {name} writes from now on is not in the export; to leave for good, use --leave-stopped")
     else:
         session.say(f"{name} stays stopped in the cluster, with its data")
-    if destination.host in session.site.nodes:
+    if any(destination.host in (node.name, node.address) for node in session.site.nodes.values()):
         session.say(f"{destination.host} is a node, so first: rpiomega rm {name}{session.site_option}")
     folder = shlex.quote(destination.folder.removeprefix("~/"))
     session.say(f"next{where}: cd {folder} && docker compose up -d")

@@ -41,6 +41,10 @@ DOCKER_VOLUMES = "/var/lib/docker/volumes"
 CLOCK_FILES = ("/etc/localtime", "/etc/timezone")  # of the node; always mounted read-only
 # A project may read these variables of the shell without a permission. Compose needs the first four.
 PLAIN_VARIABLES = re.compile("COMPOSE_.*|DOCKER_CONFIG|HOME|PATH|PWD|LANG|TZ|USER|P?[UG]ID")
+# Any project may use these variables; see `rpiomega.apps.url_variables`. The values are valid as host names.
+URL_PLACEHOLDERS = {
+    f"RPIOMEGA_{name}": f"rpiomega-{name.lower()}.invalid" for name in ("URL", "URLS", "HOST", "HOSTS", "DOMAIN")
+}
 _WARNING = re.compile(r'level=warning msg="(.*)"|WARN\[\d+\] (.*)')
 _COMMENT = re.compile(r"(^|\s)#.*")
 AUTO = "auto"
@@ -64,6 +68,9 @@ class Project:
     :param replicate: its `x-replicate`: one of REPLICATE_MODES, or ""
     :param update: its `x-update`: one of UPDATE_MODES, or ""
     :param address: its `x-address`: an IPv4 address, OFF, or ""
+    :param env_files: the absolute paths of those that were named, or of .env if it exists
+    :param profiles: those that were named
+    :param site_folder: without links, if the project is in it; see `rpiomega.actions.deploy.listing.located`
     """
 
     files: list[Path]
@@ -76,6 +83,9 @@ class Project:
     replicate: str = ""
     update: str = ""
     address: str = ""
+    env_files: list[Path] = field(default_factory=list)
+    profiles: list[str] = field(default_factory=list)
+    site_folder: Path | None = None
 
     @property
     def name(self) -> str:
@@ -108,6 +118,19 @@ class Project:
         return {
             key: value for key, value in self.variables.items() if re.search(rf"\$\{{?{re.escape(key)}\b", self.text)
         }
+
+    @property
+    def origin(self) -> str:
+        """The path of the first file, which tells projects of the same name apart; the same in each checkout."""
+        return self.site_path(self.files[0]) or os.path.abspath(self.files[0])
+
+    def site_path(self, path: Path) -> str:
+        """Return a path relative to the site folder; "" unless both it and the project are in there."""
+        absolute = Path(os.path.abspath(path))
+        for folder in reversed((absolute, *absolute.parents)):  # a link may lead to the site folder
+            if self.site_folder and folder.resolve() == self.site_folder:
+                return str(absolute.relative_to(folder))
+        return ""
 
     def local_path(self, source: str) -> Path | None:
         """Return the workstation's path that a mount's source means; None if it means a path of the node."""
@@ -173,6 +196,8 @@ def load(
         replicate=_mode(config.document, "x-replicate", REPLICATE_MODES, source),
         update=_mode(config.document, "x-update", UPDATE_MODES, source),
         address=_address(config.document, source),
+        env_files=[Path(os.path.abspath(path)) for path in env_files],
+        profiles=list(profiles or filter(None, environment.get("COMPOSE_PROFILES", "").split(","))),
     )
 
 
@@ -252,7 +277,9 @@ def _run_config(command: list[str], environment: Mapping[str, str], source: str)
         os.symlink(home, alias)
 
         def config(names: list[str]) -> process.Result:
-            return process.run(command, TIMEOUT, env={**_restricted(environment, names), "HOME": alias})
+            return process.run(
+                command, TIMEOUT, env={**_restricted(environment, names), **URL_PLACEHOLDERS, "HOME": alias}
+            )
 
         result = config(private)
         messages = result.stderr.replace(alias, home).splitlines()

@@ -127,6 +127,8 @@ class _Converter:
             self._convert_image(name, service)
             self._convert_mounts(service)
             self._unbind_ports(name, service)
+            if service.get("container_name") == f"{self.name}-{name}-1":  # from `AppVersion.beside_original`
+                del service["container_name"]
             service["labels"] = {key: value for key, value in service["labels"].items() if key not in _OWN_LABELS}
         for section in ("configs", "secrets"):
             used = {entry["source"] for service in self.version.services.values() for entry in service.get(section, [])}

@@ -46,7 +46,10 @@ def test_all_data_is_in_the_folder_whatever_docker_calls_it(record, tmp_path):
     volumes = {"db": {"name": "another-name"}, "old": {"name": "legacy", "external": True}}
     mounts = [{"type": "volume", "source": key, "target": f"/{key}"} for key in volumes]
     mounts += [bind(tmp_path / "data"), bind(tmp_path / "data/inner"), bind("/srv/shop"), bind("/srv/shop/films")]
-    project, document = convert(record(*mounts, volumes=volumes), left=["/srv/shop/films"])
+    imported = record(*mounts, volumes=volumes)
+    imported = replace(imported, version=imported.version.beside_original())
+    project, document = convert(imported, left=["/srv/shop/films"])
+    assert "container_name" not in document["services"]["web"]
     assert project.trees == {
         "volumes/db": Tree(f"{FOLDER}/volumes/db"),
         "volumes/old": Tree("legacy"),

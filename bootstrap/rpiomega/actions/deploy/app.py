@@ -8,15 +8,18 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from typing import Any
 
-from omega.apps import memory
+from omega.apps import memory, ownership
 from omega.apps.memory import MemoryDemand
+from omega.apps.naming import host_name
 from omega.apps.node import preflight
 from omega.apps.node.address import claims
 from omega.apps.node.images.images import ImageFacts
 from omega.apps.node.preflight import NodeReport
 from omega.apps.records.in_progress import DeploymentProgress
 from omega.apps.records.record_store import AppRecord, AppRoutes
+from omega.apps.version import AppVersion
 from omega.core import image_names
+from omega.core.errors import Refused
 from omega.plans.deploy import (
     DeployFacts,
     beside_shared_paths,
@@ -44,10 +47,25 @@ from rpiomega.actions.deploy.consent import PermissionRequest
 from rpiomega.actions.deploy.lock import DeploymentLock
 from rpiomega.actions.deploy.name_search import PortSearch
 from rpiomega.actions.deploy.upload import PendingUpload, send_files
+from rpiomega.actions.overview import read_swarm_with_new_apps
 from rpiomega.apps import address, compose, ingress
 from rpiomega.apps import app as apps
 from rpiomega.apps.compose import OFF, Project
 from rpiomega.apps.names import NamePlan
+
+
+@dataclass(frozen=True)
+class ImportedFrom:
+    """What a deployment needs of the project that `rpiomega import` replaces.
+
+    :param pins: as `CommonRecord.images`
+    :param uses: as `AppVersion.uses`
+    :param is_on_node: its host is a node; see `AppVersion.beside_original`
+    """
+
+    pins: dict[str, str]
+    uses: dict[str, str]
+    is_on_node: bool
 
 
 @dataclass(frozen=True)
@@ -68,12 +86,14 @@ class DeployRequest:
     no_backup: bool = False
     update: str = ""
     address: str = ""
+    original: ImportedFrom | None = None
 
 
 class AppDeployment:
     """One `rpiomega deploy` of an app. `previous`: its record."""
 
-    facts: DeployFacts  # after `prepare`
+    facts: DeployFacts  # like `name_plan`, after `prepare`
+    name_plan: NamePlan
 
     def __init__(
         self,
@@ -115,7 +135,7 @@ class AppDeployment:
         problems = [*problems, *replication.problems(site, self.version, self.old)]
         compose.refuse(self.project, problems)
         compose.refuse(self.project, compose.converted_problems(self.version.to_text()))
-        node, report = self._choose_node(request.node)
+        node, report = self._place(request)
         if self.previous and self.old and report.installed not in ("", self.old.id):
             # After an interrupted update, the recorded images may be older than the data.
             self.previous = reconcile(cluster, node, self.previous)
@@ -133,9 +153,7 @@ class AppDeployment:
         if not report.problems and not PendingUpload(self.converted, report).confirm(self.session, node):
             return False
         cluster.say(*(f"note: {note}" for note in self.project.notes))
-        if not report.problems:
-            earlier = self.previous or read_removed(cluster, node, self.version.name, report)
-            self.version = with_uses(cluster, node, self.version, earlier.version if earlier else None)
+        self.version = self._with_uses(node, report, request.original)
 
         phase = "building its images" if self.builds.users else "pulling its images"
         progress = DeploymentProgress(node, list(self.version.services), phase, record.created)
@@ -144,18 +162,21 @@ class AppDeployment:
         if not admitted:
             return False
         record = admitted
-        if not origins.confirm(self.session, record, self.old, self.converted.sources, report):
+        sources = self.converted.sources
+        # The table of an import says where its data comes from.
+        if not request.original and not origins.confirm(self.session, record, self.old, sources, report):
             return False
         self.lock.publish(replace(progress, phase="starting"))
-        sources = self.converted.sources
         facts = DeployFacts(cluster.site, cluster.placement, record, self.previous, report, sources, self.started)
         facts = replace(facts, images=self._image_facts, new_data_path=request.new_data_path, retry=request.retry)
         facts = replace(facts, upload=functools.partial(send_files, self.session))
         facts = with_proposal(cluster, replace(facts, with_backup=not request.no_backup))
         facts = with_removed(cluster, facts)
-        if name_plan.candidates:
-            facts = replace(facts, name_search=PortSearch(name_plan, self._with_routes, self.session.yes))
+        if name_plan.needs_search:
+            search = PortSearch(name_plan, self._with_routes, self.session.yes, self._read_taken_names)
+            facts = replace(facts, name_search=search)
         self.facts = facts
+        self.name_plan = name_plan
         return True
 
     def run(self) -> None:
@@ -163,6 +184,39 @@ class AppDeployment:
         if self.cluster.execute(plan_deploy(self.facts)):
             self.builds.collect()
         self.cluster.say(*self._describe_updates(self.facts.record))
+
+    def run_imported(self) -> None:
+        """Like `run`, for an app that an import has started. Nothing is undone, and its new names need not work."""
+        plan = plan_deploy(self.facts)
+        for operation in (*plan.operations, *plan.follow_up):
+            try:
+                operation.run(self.cluster)
+            except Refused as error:
+                if error.kind != "rejected":
+                    raise
+                self.cluster.warn(f"warning: {error}")
+        self.builds.collect()
+
+    def _place(self, request: DeployRequest) -> tuple[str, NodeReport]:
+        """Return `_choose_node`. Give the version other names in Docker if the app's original has the usual ones."""
+        original = request.original
+        if (original and original.is_on_node) or (self.old and self.old.is_beside_original):
+            self.version = self.version.beside_original()
+        node, report = self._choose_node(request.node, is_import=bool(original))
+        if original:  # also in a dry run, with which the import chooses a node
+            compose.refuse(self.project, [f"{node}: {problem}" for problem in report.problems])
+        if report.has_original:
+            self.version = self.version.beside_original()
+        return node, report
+
+    def _with_uses(self, node: str, report: NodeReport, original: ImportedFrom | None) -> AppVersion:
+        """Return the version with its libraries."""
+        if original:
+            return replace(self.version, uses=original.uses | ownership.labelled_uses(self.version))
+        if report.problems:
+            return self.version
+        earlier = self.previous or read_removed(self.cluster, node, self.version.name, report)
+        return with_uses(self.cluster, node, self.version, earlier.version if earlier else None)
 
     def _address_problems(self, node: str) -> Iterator[str]:
         """Yield why a node cannot hold the app's address, if that is new."""
@@ -185,14 +239,14 @@ class AppDeployment:
         if all(image == pin for image, pin in record.images.items()):
             yield "note: none of its images has a tag in a registry, so there is nothing to update"
 
-    def _choose_node(self, requested: str) -> tuple[str, NodeReport]:
+    def _choose_node(self, requested: str, is_import: bool) -> tuple[str, NodeReport]:
         """Return the node of the app, and its report. Raise Refused (``no_node``)."""
         cluster = self.cluster
         has_grown = not self.old or memory.needed_by(self.version) > memory.needed_by(self.old)
         has_node = bool(cluster.placement.holder(self.project.name))
         others = cluster.read_app_records() if has_grown or not has_node else {}
         candidates = candidate_nodes(cluster.site, cluster.placement, self.version, requested, others)
-        reports = cluster.query_all(candidates, preflight.inspect, self.version.without_settings())
+        reports = cluster.query_all(candidates, preflight.inspect, self.version.without_settings(), is_import)
         for report in reports.values():
             report.problems.extend(PendingUpload(self.converted, report).problems())
 
@@ -267,3 +321,10 @@ class AppDeployment:
 
         version = replace(version, forwards=routes.forwards)
         return replace(record, version=version, routes=AppRoutes(routes.labels, routes.extension))
+
+    def _read_taken_names(self) -> set[str]:
+        """Return the names that others have now, and those of the other apps, even the ones about to be deployed."""
+        swarm = read_swarm_with_new_apps(self.session)
+        others = [service.state for service in swarm.services.values() if service.state.stack != self.project.name]
+        hosts = {host.removesuffix(".local") for state in others for host in state.hosts}
+        return hosts | {host_name(name) for name in {*swarm.apps, *swarm.stacks} - {self.project.name}}

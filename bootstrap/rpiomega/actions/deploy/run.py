@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
@@ -24,12 +23,12 @@ from omega.plans.base import Plan
 from omega.plans.facts import read_stack_images
 from omega.plans.stack import deploy_stack
 from rpiomega.actions.build import Builds, always_pulls
-from rpiomega.actions.deploy import app, lock, pins, records
+from rpiomega.actions.deploy import app, listing, lock, pins, records
 from rpiomega.actions.deploy.app import DeployRequest
 from rpiomega.actions.deploy.cluster import SshCluster
 from rpiomega.actions.deploy.consent import PermissionRequest
 from rpiomega.actions.overview import SwarmOverview
-from rpiomega.apps import address, compose, ingress, names, permissions, stack
+from rpiomega.apps import address, compose, container_tools, ingress, names, permissions, stack, url_variables
 from rpiomega.apps.app import Conversion
 from rpiomega.apps.app import convert as convert_app
 from rpiomega.apps.compose import Project
@@ -51,8 +50,10 @@ def deploy(session: Session, project: Project, request: DeployRequest) -> None:
     with lock.hold(session, project.name, request.timeout) as deployment_lock:
         deployment = prepare(session, project, request, deployment_lock)
         if deployment:
+            listing.mark_as_changed(session, project.name)
             with _about(project):
                 deployment.run()
+            listing.remember(session, project)
 
 
 def prepare(
@@ -62,10 +63,14 @@ def prepare(
     name = project.name
     recorded = records.read(session)
     previous = recorded.get(name)
+    project = listing.located(session, project)
+    request = listing.with_answers(session, project, request, previous)
     recorded_apps = record_store.only_apps(recorded)
     previous_app = recorded_apps.get(name)
     cluster = SshCluster(session)
     swarm = cluster.swarm
+    project = url_variables.resolve(project, session.site, _ingress_option(request, previous))
+    project = replace(project, notes=[*project.notes, *container_tools.notes(project)])
     kind = _choose_kind(session, project, swarm, previous, request.kind)
     record = _new_record(project, request, previous)
     if not _may_replace(session, swarm, name, record.source, previous):
@@ -94,7 +99,7 @@ def prepare(
     if not session.site.ingress.domain and any(permission.startswith(PUBLIC_PERMISSION) for permission in wanted):
         session.warn("warning: without ingress.domain, guests cannot resolve a public route (`rpiomega help public`)")
 
-    record = replace(record, web_port=name_plan.port, permissions=wanted)
+    record = replace(record, web_port=name_plan.port, pages=name_plan.pages, permissions=wanted)
     if not name_plan.candidates:  # otherwise the option may still turn out to be wrong
         record = replace(record, ingress_option=_ingress_option(request, previous))
     auto_update = wants_auto_update(request.update, project.update, previous_app)
@@ -127,13 +132,14 @@ def _about(project: Project) -> Iterator[None]:
 
 def _new_record(project: Project, request: DeployRequest, previous: DeploymentRecord | None) -> CommonRecord:
     """Return a record with the options of a deployment, and the images to keep."""
+    images = previous.images if previous and not request.pull else {}
     return CommonRecord(
         created=time.time(),
         timeout=request.timeout,
         private_values=private_values(project),
         ingress_option=previous.ingress_option if previous else "",
-        source=os.path.abspath(project.files[0]),
-        images=previous.images if previous and not request.pull else {},
+        source=project.origin,
+        images=request.original.pins if request.original and not previous else images,
     )
 
 
@@ -239,6 +245,7 @@ def _plan_name(
     facts = names.NameFacts(
         option,
         remembered=previous.web_port if previous else None,
+        pages=previous.pages if previous else {},
         taken=_taken_names(swarm, project.name),
         domain=site.ingress.domain,
         is_stack=kind == STACK,
