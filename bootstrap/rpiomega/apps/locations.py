@@ -113,7 +113,7 @@ def locate(record: AppRecord, path: str, service: str = "") -> Location:
 
 def data_mounts(version: AppVersion) -> list[ServiceMount]:
     """Return the mounts of all services, without those of the node's system and those in memory."""
-    return [mount for name in version.services for mount in _mounts(version, name) if mount.source]
+    return [mount for name in version.services for mount in mounts_of(version, name) if mount.source]
 
 
 def as_written(app: str, source: str) -> str:
