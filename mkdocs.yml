@@ -44,6 +44,8 @@ nav:
       - how-to/popular-apps.md
       - how-to/files.md
       - how-to/site-folder.md
+      - how-to/import.md
+      - how-to/export.md
       - how-to/stacks.md
       - how-to/build.md
       - how-to/ci.md

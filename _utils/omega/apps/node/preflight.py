@@ -45,6 +45,7 @@ class NodeReport:
     :param free: bytes, where the app's folder is; with those of an interrupted upload, which the next one deletes
     :param memory: the node's total, in bytes
     :param adopted: {a volume from before that the app will copy: the volume that will keep the original}
+    :param contents: {a mounted path or a volume in the app's folder that exists: whether it has content}
     :param has_original: the app was imported from this node, so it needs `AppVersion.beside_original`
     :param shares: as `AppVersion.shares`
     :param new_networks: the external networks that the node lacks
@@ -63,6 +64,7 @@ class NodeReport:
     free: int = 0
     memory: int = 0
     adopted: dict[str, str] = field(default_factory=dict)
+    contents: dict[str, bool] = field(default_factory=dict)
     has_original: bool = False
     shares: list[str] = field(default_factory=list)
     new_networks: list[str] = field(default_factory=list)
@@ -119,6 +121,7 @@ def _inspect(version: AppVersion, is_import: bool) -> NodeReport:
         free=files.free_bytes(app.folder) + _interrupted_upload_size(app),
         memory=os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"),
         adopted=_adopted_volumes(version),
+        contents=_contents(app, version),
         shares=list(filter(_is_on_share, host_paths)),
         new_networks=new_networks,
         special_networks=special_networks,
@@ -149,6 +152,12 @@ def _network_conflicts(version: AppVersion) -> Iterator[str]:
         if user := labels.get(CREATED_FOR_LABEL):
             hint = f"declare it as `external`, or run `rpiomega rm {user}` and there `sudo docker network rm {name}`"
             yield f"the network {name} was created as a plain bridge for {user}, which came first; {hint}"
+
+
+def _contents(app: App, version: AppVersion) -> dict[str, bool]:
+    """The version does not yet have the volumes that its images declare."""
+    paths = [*version.paths(), *glob.glob(f"{app.folder}/volumes/*")]
+    return {path: has_content(path) for path in paths if os.path.exists(path)}
 
 
 def _adopted_volumes(version: AppVersion) -> dict[str, str]:

@@ -17,8 +17,8 @@ from omega.apps.node.images.images import ImageFacts
 from omega.apps.node.preflight import NodeReport
 from omega.apps.records.in_progress import DeploymentProgress
 from omega.apps.records.record_store import AppRecord, AppRoutes
-from omega.apps.version import ONCE, AppVersion
-from omega.core import image_names, units
+from omega.apps.version import AppVersion
+from omega.core import image_names
 from omega.core.errors import Refused
 from omega.plans.deploy import (
     DeployFacts,
@@ -43,7 +43,7 @@ from omega.plans.facts import (
 )
 from rpiomega.actions import replication
 from rpiomega.actions.build import Builds
-from rpiomega.actions.deploy import pins
+from rpiomega.actions.deploy import origins, pins
 from rpiomega.actions.deploy.cluster import SshCluster
 from rpiomega.actions.deploy.consent import PermissionRequest
 from rpiomega.actions.deploy.lock import DeploymentLock
@@ -53,7 +53,6 @@ from rpiomega.actions.overview import read_swarm_with_new_apps
 from rpiomega.apps import address, compose, ingress
 from rpiomega.apps import app as apps
 from rpiomega.apps.compose import OFF, Project
-from rpiomega.apps.locations import notation
 from rpiomega.apps.names import NamePlan
 
 
@@ -156,7 +155,7 @@ class AppDeployment:
             return False
         if not report.problems and not PendingUpload(self.converted, report).confirm(self.session, node):
             return False
-        cluster.say(*self._notes(node, report, bool(request.original)))
+        cluster.say(*(f"note: {note}" for note in self._notes(node, report, bool(request.original))))
         self.version = self._with_uses(node, report, request.original)
 
         phase = "building its images" if self.builds.users else "pulling its images"
@@ -166,8 +165,11 @@ class AppDeployment:
         if not admitted:
             return False
         record = admitted
-        self.lock.publish(replace(progress, phase="starting"))
         sources = self.converted.sources
+        # The table of an import says where its data comes from.
+        if not request.original and not origins.confirm(self.session, record, self.old, sources, report):
+            return False
+        self.lock.publish(replace(progress, phase="starting"))
         facts = DeployFacts(cluster.site, cluster.placement, record, self.previous, report, sources, self.started)
         facts = replace(facts, images=self._image_facts, new_data_path=request.new_data_path, retry=request.retry)
         facts = replace(facts, upload=functools.partial(send_files, self.session))
@@ -334,28 +336,10 @@ class AppDeployment:
         return hosts | {host_name(name) for name in {*swarm.apps, *swarm.stacks} - {self.project.name}}
 
     def _notes(self, node: str, report: NodeReport, is_import: bool) -> Iterator[str]:
-        sources = self.converted.sources
-        for note in self.project.notes + self.converted.notes:
-            yield f"note: {note}"
-        if is_import:  # its table says where the data comes from
+        yield from self.project.notes
+        yield from self.converted.notes
+        if is_import:  # it has checked the networks, and the other projects that define them come along
             return
-        for path in report.new_paths:
-            yield f"note: {path} does not exist on {node}, and starts as an empty directory"
         for network in report.new_networks:
-            yield (
-                f"note: {node} has no network {network}, so it is created as a plain bridge; "
-                "if another project defines it, or it is a macvlan, deploy or create that first"
-            )
-        for volume, original in report.adopted.items():
-            yield f"note: the app gets a copy of volume {volume}; {node} keeps the original as volume {original}"
-
-        directories = {path for path, file in self.version.files.items() if file.policy == ONCE}
-        if directories - set(report.files_to_send):
-            yield "note: the writable directories were copied once; the node's copies count (`rpiomega help files`)"
-        for path in sorted(sources.keys() & report.kept_files):
-            file = notation(self.project.name, f"{path}/FILE" if path in directories else path)
-            yield f"warning: your changes to {sources[path]!s} are not deployed; use `rpiomega edit {file}`, or `cp`"
-        for path in sorted(directories & set(report.files_to_send)):
-            size = units.size(self.converted.sizes.get(path, 0))
-            copy = notation(self.project.name, path)
-            yield f"note: {sources[path]!s} ({size}) is copied once; then `rpiomega cp` and `edit` reach it as {copy}"
+            hint = "if another project defines it, or it is a macvlan, deploy or create that first"
+            yield f"{node} has no network {network}, so it is created as a plain bridge; {hint}"
