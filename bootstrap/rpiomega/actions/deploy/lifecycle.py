@@ -105,9 +105,9 @@ def move(session: Session, name: str, target: str, timeout: int) -> None:
             return
     with move_plan.lock(cluster, name, timeout) as group:
         if cluster.execute(move_plan.prepare(cluster, name, target, timeout)):
-            records = cluster.read_app_records()
-            for member in sorted(group & records.keys()):
-                listing.record_move(session, member, records[member].node)
+            moved = cluster.read_app_records()
+            for member in sorted(group & moved.keys()):
+                listing.record_move(session, member, moved[member].node)
 
 
 def remove(session: Session, name: str, timeout: int, with_data: bool) -> None:

@@ -40,8 +40,9 @@ class Destination:
             paths += [VOLUMES, *(_path_of(item) for item in self._data() if item.place == HOST_PATH)]
         self._paths = cluster.query(node, survey.describe, paths, False)
         self._former: list[Tree] = []  # what an interrupted import has installed
-        for candidate in self._group:
-            self._former += cluster.query(node, proposals.for_departure, candidate.name).trees
+        names = [candidate.name for candidate in self._group]
+        for name in names:
+            self._former += cluster.query(node, proposals.for_departure, name, names).trees
         self._copied: list[str] = []  # the host paths and volumes that an earlier `newcomer` brings
         self._problems: list[str] = []
         for item in self._data():
