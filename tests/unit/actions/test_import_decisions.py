@@ -1,0 +1,178 @@
+"""What `import` decides from a project's files and containers. The old host is a directory of this machine."""
+
+import os
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+import yaml
+
+from omega.apps.node.importing import survey
+from omega.apps.node.importing.survey import Container, Mount, Original, PathFacts, Survey
+from omega.core import rpc
+from omega.plans.importing import Transfer
+from rpiomega.actions.importing import data, fetch, override
+from rpiomega.actions.importing.candidate import Candidate, OldHost
+from rpiomega.actions.importing.data import COPIED, EXTERNAL, FOUND, HOST_PATH, IN_FOLDER, STAYS, DataPath
+from rpiomega.actions.importing.destination import Destination, without_nested
+from rpiomega.apps.app import convert
+
+FOLDER = "/home/pi/shop"
+
+
+class Host:
+    """Answers the calls that read files, from the directory `root`."""
+
+    def __init__(self, root):
+        self.root = str(root)
+
+    def write(self, path, text):
+        os.makedirs(os.path.dirname(self.root + path), exist_ok=True)
+        with open(self.root + path, "w") as file:
+            file.write(text)
+
+    def query(self, _host, function, paths, *arguments):
+        if function is survey.read_files:
+            found = function([self.root + path for path in paths])
+        else:
+            found = function(self.root + paths, [self.root + path for path in arguments[0]], arguments[1])
+        return {path.removeprefix(self.root): value for path, value in found.items()}
+
+
+@pytest.fixture
+def host(tmp_path):
+    return Host(tmp_path / "old")
+
+
+@pytest.fixture
+def examine(host, tmp_path):
+    """`examine(service, mounts, ...)`: the candidate of the project shop, as read from a site folder."""
+
+    def run(service, mounts=(), sizes=None, others=(), is_in_place=False, sections=None, **container):
+        compose = {"services": {"web": {"image": "web", **service}}, **(sections or {})}
+        host.write(f"{FOLDER}/compose.yaml", yaml.safe_dump(compose))
+        running = Container("shop-web-1", "running", "web", **{"image": "web", **container}, mounts=list(mounts))
+        original = Original("shop", FOLDER, [f"{FOLDER}/compose.yaml"], [], [running])
+        files, project = fetch.fetch_project(fetch.Mirror(host, "old", tmp_path / "mirror"), original, [])
+        candidate = Candidate(original, files=files, data=data.collect(original, project))
+        candidate.problems += override.problems(original, project)
+        for item in candidate.data:
+            kind = "file" if os.path.isfile(host.root + item.origin) else "directory"
+            item.facts = PathFacts(item.origin, kind, True, size=(sizes or {}).get(item.origin, 1))
+        data.choose_places(candidate.data, original, project, others, is_in_place)
+        override.complete(candidate, files, project)
+        fetch.fetch_mounted(files, candidate.data)
+        files.write(tmp_path / "site", candidate.override)
+        candidate.load(tmp_path / "site")
+        return candidate
+
+    return run
+
+
+def sources(candidate):
+    """Return {path in the container: its source on the node}."""
+    mounts = convert(candidate.project).version.services["web"]["volumes"]
+    return {mount["target"]: mount["source"] for mount in mounts}
+
+
+def test_each_path_means_on_the_node_what_it_meant_on_the_old_host(examine):
+    written = ["./db:/db", "../media:/media", "~/music:/music:ro", "./uploads:/uploads", "./films:/films", "${A}/b:/b"]
+    origins = [f"{FOLDER}/db", "/home/pi/media", "/home/pi/music", f"{FOLDER}/uploads", f"{FOLDER}/films", "/srv/b"]
+    mounts = [Mount(entry.split(":")[1], "ro" not in entry, origin) for entry, origin in zip(written, origins)]
+    neighbour = Mount("/incoming", False, f"{FOLDER}/uploads/new")
+    sizes = {f"{FOLDER}/films": data.LARGE + 1}
+    found = sources(examine({"volumes": written}, mounts, sizes, [neighbour], is_in_place=True))
+    assert found.pop("/db") == "/srv/rpiomega-data/shop/project/db"
+    assert [found[mount.target] for mount in mounts[1:]] == origins[1:]
+
+
+def test_a_volume_that_another_project_uses_stays_one_volume(examine):
+    mount = Mount("/data", True, "/var/lib/docker/volumes/shop_data/_data", "shop_data", is_plain_volume=True)
+    candidate = examine({"volumes": ["data:/data"]}, [mount], others=[mount], sections={"volumes": {"data": {}}})
+    assert convert(candidate.project).version.beside_original().external("volumes") == ["shop_data"]
+
+
+def test_the_values_that_run_count_and_the_shell_has_no_say(examine, host, monkeypatch):
+    monkeypatch.setenv("FROM_FILE", "of the workstation")
+    host.write("/home/pi/.env", "FROM_FILE=a\n")
+    service = {"env_file": ["../.env"], "environment": {"FROM_SHELL": "${FROM_SHELL}", "OWN": "${FROM_FILE:-b}"}}
+    running = {"FROM_FILE": "a", "FROM_SHELL": "pa$$word", "OWN": "b"}
+    assert examine(service, environment=running).project.services["web"]["environment"] == running
+
+
+def test_configuration_gets_to_the_site_folder_and_data_does_not(examine, host, tmp_path):
+    for name, text in {"conf/a": "a", "app.ini": "b", "app.db": "\0", "db/rows": "c", "conf/.gitignore": "!*"}.items():
+        host.write(f"{FOLDER}/{name}", text)
+    names = {"conf": False, "app.ini": True, "app.db": True, "db": True}
+    written = [f"./{name}:/{name}:{'rw' if is_writable else 'ro'}" for name, is_writable in names.items()]
+    examine({"volumes": written}, [Mount(f"/{name}", rw, f"{FOLDER}/{name}") for name, rw in names.items()])
+    folder = tmp_path / "site/apps/shop"
+    found = {str(path.relative_to(folder)) for path in folder.rglob("*") if path.is_file()}
+    assert found == {"compose.yaml", "conf/a", "app.ini"}
+
+
+def test_a_file_of_the_owner_in_the_site_folder_is_never_replaced(examine, tmp_path):
+    candidate = examine({})
+    own = tmp_path / "site/apps/shop/compose.yaml"
+    own.write_text("mine")
+    assert list(candidate.files.conflicts(tmp_path / "site"))
+    candidate.files.write(tmp_path / "site", {})
+    assert own.read_text() == "mine"
+
+
+@pytest.mark.parametrize(
+    ("service", "container"),
+    [({}, {"image": "web:1"}), ({"ports": ["81:80"]}, {"ports": ["82/tcp"]}), ({"volumes": ["./new:/new"]}, {})],
+)
+def test_files_that_do_not_describe_the_containers_are_a_problem(examine, service, container):
+    assert examine(service, **container).problems
+
+
+@pytest.mark.parametrize("path", ["/home/../../x", "relative", "/a/./b", "/a/.."])
+def test_a_host_cannot_name_a_path_that_leaves_the_mirror(path):
+    with pytest.raises(ValueError, match="expected text"):
+        rpc.decode_result(survey.list_files, {path: 1})
+
+
+def destination(items, there, node="pi1", free=10**12):
+    """Return the node for a project with these `DataPath`s. `there`: {path: whether the node has files in it}."""
+
+    def answer(_node, function, *arguments):
+        if function is survey.describe:
+            return {path: PathFacts(path, "directory", there.get(path, False), free=free) for path in arguments[0]}
+        return {"read": Survey([]), "for_departure": SimpleNamespace(trees=[]), "read_all": []}[function.__name__]
+
+    cluster = SimpleNamespace(query=answer, call=answer, read_app_records=dict)
+    candidate = Candidate(Original("shop", FOLDER, [], [], []), data=items)
+    return Destination(cluster, OldHost("pi0", Survey([]), is_node=True), node, [candidate])
+
+
+def media(**fields):
+    facts = PathFacts("/srv/media", "directory", True, size=10**9)
+    return replace(DataPath("/srv/media", "/srv/media", is_writable=True, facts=facts, place=HOST_PATH), **fields)
+
+
+@pytest.mark.parametrize(
+    ("item", "has_files", "node", "fate", "is_refused"),
+    [
+        (media(), False, "pi1", COPIED, False),
+        (media(), True, "pi0", STAYS, False),
+        (media(place=IN_FOLDER), False, "pi0", COPIED, False),
+        (media(), True, "pi1", FOUND, True),
+        (media(is_writable=False), True, "pi1", FOUND, False),
+        (media(facts=PathFacts("/srv/media", "directory", True, is_share=True)), False, "pi1", FOUND, True),
+        (media(origin="", volume="nas", place=EXTERNAL), False, "pi1", FOUND, True),
+    ],
+)
+def test_an_app_never_starts_on_other_data_or_none(item, has_files, node, fate, is_refused):
+    problems = destination([item], {"/srv/media": has_files}, node).problems()
+    assert (item.fate, bool(problems)) == (fate, is_refused)
+
+
+def test_data_that_does_not_fit_is_refused():
+    assert destination([media()], {}, free=10**9).problems()
+
+
+def test_a_directory_with_a_written_part_is_copied_again_after_the_stop():
+    code = Transfer("/old", "/app", ".", may_change=False)
+    assert without_nested([Transfer("/old/db", "/app/db", "./db"), code]) == [replace(code, may_change=True)]
