@@ -1,7 +1,13 @@
 {#- The states of each node, in order. Roles come from the pillar, never from grains, which a node can forge. -#}
 {% from 'rpiomega/map.jinja' import omega, roles with context %}
+{#- The top file of the site's salt/, which _pillar/rpiomega_site.py has found on the master. -#}
+{% if pillar.get('rpiomega_site_top') %}
+include:
+  - site-top
+{% endif %}
 base:
-  '*':
+  {#- All nodes. Not '*': an included top file replaces the entries that have the same target. #}
+  '**':
     - rpiomega.modules
     - admins
     - packages.proxy

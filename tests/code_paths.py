@@ -160,6 +160,7 @@ LONG_FILES = {
     "lab/test_network_stacks.py": ["bootstrap/*/node/network/*", "bootstrap/*/static_address.py", "salt/arp"],
     "lab/test_new_router.py": ["*/renumber*.py", "bootstrap/*/remote/link_local.py", "bootstrap/*/remote/locate.py"],
     "lab/test_new_release.py": ["bootstrap/*/salt_pip.py", "*/restic_release.py", "_utils/omega/backup/install.py"],
+    "lab/test_own_states_lab.py": ["_pillar/rpiomega_site.py", "bootstrap/*/site_sync.py", "docs/how-to/salt.md"],
     "lab/test_one_board.py": [
         "salt/memory",
         "*/autostart.*",

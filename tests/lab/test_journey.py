@@ -120,6 +120,12 @@ printf '#!/bin/sh\\necho converted > /mosquitto/data/mosquitto.db\\nexit 1\\n' >
 chmod +x $out/usr/sbin/mosquitto
 """
 # A stack with data, which names its node (VICTIM), and is restored by other code than an app.
+OWN_FILES = {
+    "salt/top.sls": "base: {'*': [greeting]}\n",
+    "salt/greeting.sls": "/etc/greeting: {file.managed: [contents_pillar: greeting]}\n",
+    "pillar/top.sls": "base: {'*': [greeting]}\n",
+    "pillar/greeting.sls": "greeting: hello\n",
+}
 PINNED = """\
 services:
   store:
@@ -246,9 +252,20 @@ def test_an_edit_enables_backups_and_alerts(cluster):
     usb_disk.attach(cluster.lab, MONITOR)
     cluster.edit_site(backup={"disk": usb_disk.MOUNT_POINT, "node": MONITOR, "bucket": BUCKET})
     cluster.edit_site(monitoring={"alerts": {"ntfy": "ntfy-url"}}, updates={"min_age": 0})
+    for name, text in OWN_FILES.items():
+        (cluster.lab.folder / name).parent.mkdir(exist_ok=True)
+        (cluster.lab.folder / name).write_text(text)
     assert "next: rpiomega backup init" in cluster.rpiomega("up").stderr
     cluster.must("backup", "init", *cluster.admin_key)
+
+    cluster.on(MASTER, "echo 'greeting: edited-on-the-master' > /srv/rpiomega/site/pillar/greeting.sls")
+    refused = cluster.rpiomega("apply")
+    assert refused.returncode and "pillar/greeting.sls" in refused.stderr, refused.stdout + refused.stderr
+    assert "edited-on-the-master" not in refused.stdout + refused.stderr
+    cluster.must("site", "fetch")
     assert TOPIC not in cluster.must("apply")
+    greetings = remote.run_everywhere(cluster.lab, "cat /etc/greeting")
+    assert greetings == dict.fromkeys(cluster.names, "edited-on-the-master")
     cluster.must("alerts", "test")
     assert [message["title"] for message in phone.take_messages(1)] == ["Test alert"]
 
@@ -270,6 +287,8 @@ def test_a_second_admin_fetches_the_site(cluster, tmp_path):
 
     login = f"--from={lab.node_address(MASTER)}", f"--identity={lab.folder}/second_admin"
     as_second_admin("site", "add", "home", *login, f"--ssh-config={first_login}")
+    for name in OWN_FILES:
+        assert (tmp_path / "home" / name).read_text() == (lab.folder / name).read_text()
     for node in cluster.names:
         keys = as_second_admin("ssh", f"--ssh-config={only_known_hosts}", node, "--", "cat .ssh/authorized_keys")
         assert keys.splitlines() == sites.load(tmp_path / "home/site.sls").users.authorized_keys

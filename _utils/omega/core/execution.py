@@ -9,6 +9,7 @@ from typing import Any, TypeVar, cast
 from salt.exceptions import CommandExecutionError, SaltException
 
 from omega.core.errors import ClassifiedFailure, Failure
+from omega.core.pillar import OURS_ONLY
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 
@@ -49,7 +50,7 @@ def call(functions: Mapping[str, Callable[..., Any]], name: str, arguments: Mapp
 
 def current_pillar(opts: Mapping[str, Any], grains: Mapping[str, Any]) -> dict[str, Any]:
     """
-    Have the master compile this minion's pillar now. Raise Failure.
+    Have the master compile this minion's pillar now, without the owner's. Raise Failure.
 
     A running minion's ``__pillar__`` dates from its last refresh, and an apply is none, so it can lack months of edits
     to the site file. `pillar.items` would mask the values on Salt 3008.
@@ -58,7 +59,8 @@ def current_pillar(opts: Mapping[str, Any], grains: Mapping[str, Any]) -> dict[s
 
     hint = "check the master with `rpiomega doctor`"
     try:
-        compiler = get_pillar(opts, dict(grains), opts["id"], opts.get("saltenv"), pillarenv=opts.get("pillarenv"))
+        options = {"pillarenv": opts.get("pillarenv"), "pillar_override": dict(OURS_ONLY)}
+        compiler = get_pillar(opts, dict(grains), opts["id"], opts.get("saltenv"), **options)
         pillar = compiler.compile_pillar()
     except SaltException as error:
         raise Failure(f"the master does not send the pillar ({error})", hint) from None

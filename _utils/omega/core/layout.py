@@ -11,6 +11,7 @@ CONSUL_EXPORT = f"{SECRETS}/consul/exported-keys.json"  # see omega.consul.trans
 FORMULA = "/srv/rpiomega/formula"
 PILLAR = "/srv/rpiomega/pillar"
 SITE_FILE = f"{PILLAR}/site.sls"
+SITE_FOLDER = "/srv/rpiomega/site"  # the owner's salt/ and pillar/
 MASTER_CONFIG = "/etc/salt/master.d/rpiomega.conf"
 CONSUL_SNAPSHOTS = "/var/lib/rpiomega/consul-snapshots"
 UPGRADE_LOCK = "/run/rpiomega/upgrade/lock"

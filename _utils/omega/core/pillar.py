@@ -5,6 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+# A pillar override that leaves out the owner's states and pillar, so that an error in them blocks nothing.
+# _pillar/rpiomega_site.py reads it.
+OURS_ONLY = {"rpiomega_only": True}
+
 
 def site(pillar: Mapping[str, Any] | None) -> dict[str, Any]:
     """Return the site file's content, or {} if the pillar lacks it."""

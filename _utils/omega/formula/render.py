@@ -26,7 +26,8 @@ if TYPE_CHECKING:
 
 MODULE_FOLDERS = ("_modules", "_states", "_utils", "_pillar", "_runners", "_grains")
 # The top file, and SLS files that only the master renders.
-NOT_FOR_MINIONS = ("reactor", "orch", "top")
+NOT_FOR_MINIONS = ("reactor", "orch", "top", "site-top")
+SITE_FOLDER = "/srv/rpiomega/site/"  # as in omega.core.layout, which this script cannot import
 
 
 def main() -> None:
@@ -98,7 +99,10 @@ def _options(master: dict[str, Any], tree: str, candidate: str, scratch: str) ->
             opts[key] = _rebase_paths(copy.deepcopy(master[key]), tree.rstrip("/"), candidate)
     if not any(str(path).startswith(candidate) for path in opts["file_roots"].get("base", [])):
         sys.exit(f"the master's file_roots have no path below {tree}")
-    opts["ext_pillar"] = [_without_secrets(entry, scratch) for entry in opts.get("ext_pillar") or []]
+    # An error in the owner's states or pillar is not the revision's, and must not hold it up.
+    opts["file_roots"]["base"] = [root for root in opts["file_roots"]["base"] if not root.startswith(SITE_FOLDER)]
+    ext_pillars = [entry for entry in opts.get("ext_pillar") or [] if "rpiomega_site" not in entry]
+    opts["ext_pillar"] = [_without_secrets(entry, scratch) for entry in ext_pillars]
     opts.update(
         root_dir=scratch,
         cachedir=os.path.join(scratch, "cache"),

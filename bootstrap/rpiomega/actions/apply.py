@@ -18,12 +18,14 @@ from rpiomega.provision import admins, keys, secrets, upload
 from rpiomega.provision.accept import accept
 from rpiomega.provision.bootstrap import Bootstrap, Options
 from rpiomega.provision.preflight import Preflight, require_not_evicted, warn_about_pool
+from rpiomega.provision.site_sync import SiteSync
 from rpiomega.remote import sudo
 from rpiomega.remote.bulk import Log, Row
 from rpiomega.remote.node import Node
 from rpiomega.remote.phases import Phase, run_phases
 from rpiomega.remote.report import node_list
 from rpiomega.remote.session import Session
+from rpiomega.site import salt_folders
 from rpiomega.site.document import TOP, flatten, settings, shared_settings
 
 # The keys of the site file that only the bootstrap implements.
@@ -49,7 +51,8 @@ def apply(session: Session, names: Sequence[str], downgrade: bool = False) -> di
     A dry run changes neither the master nor the nodes' configuration, and prints what its prediction omits.
 
     :param downgrade: send the formula even if the master has a newer one
-    :raises Refused: ``needs_bootstrap``, see `require_bootstrapped`; ``downgrade``; ``missing_secrets``
+    :raises Refused: ``needs_bootstrap``, see `require_bootstrapped`; ``downgrade``; ``missing_secrets``;
+        ``unseen_changes``, see `SiteSync.require_seen`
     :raises NodeError: the preflight refused the site file, or the master is unreachable
     """
     run = Apply(session, names, downgrade)
@@ -166,6 +169,7 @@ class Apply:
         self._served: dict[str, Any] = {}  # the master's site file before this run
         self._revocations: list[str] = []  # the labels of the keys that this run revokes
         self._has_new_formula = False
+        self._has_new_states = False  # in the owner's salt/ or pillar/
 
     def phases(self) -> list[Phase]:
         """Return the phases. All of them also run in a dry run, where they only compare."""
@@ -180,12 +184,14 @@ class Apply:
     def check(self) -> None:
         """Check the site file against the cluster. Raise as `apply` does."""
         master = self.site.master.name
+        salt_folders.read_checked(self.session.site_file.parent)
         self._preflight.open(
             {name: Log(self.session.log_folder / f"{name}.log").write for name in [master, *self.names]}
         )
         with about_node(master):
-            self._preflight.passed(master)
+            remote = self._preflight.passed(master)
         membership = self._preflight.memberships[master]
+        SiteSync(self.session, membership).require_seen(Node(remote))
         require_bootstrapped(self.session, self.names, membership)
         if not (self._downgrade or self.site.formula.remote):
             revision.refuse_downgrade(membership.formula_version)
@@ -224,7 +230,11 @@ class Apply:
         master = self._connect(row)
         inventory = master.step(upload.inventory_call(session), dry_run=True)
         formula = upload.formula_step(session, master.remote, row, inventory)
-        outcomes = master.steps([formula, *upload.master_steps(self.site, inventory)], session.dry_run)
+        sync = SiteSync(session, self._preflight.memberships[row.name])
+        with sync.sending() as site_files:
+            outcomes = master.steps([formula, site_files, *upload.master_steps(self.site, inventory)], session.dry_run)
+        session.say(*sync.describe())
+        self._has_new_states = bool(sync.changed())
         self._has_new_formula = formula.commit not in ("", inventory.formula)
         if not session.dry_run and outcomes[Master].status == "changed":
             # The master has restarted. The managers' peer calls need the minions' connections.
@@ -244,7 +254,7 @@ class Apply:
         :param keys: patterns for the dotted keys of the site file
         """
         edits = _edited_keys(self._served, _local_settings(self.session))
-        if self._has_new_formula or not all(_matches(key, keys) for key in edits):
+        if self._has_new_formula or self._has_new_states or not all(_matches(key, keys) for key in edits):
             self.apply()
             return
         self.results = states.apply_highstate(self.session, self.names, self._connect, mods=states.mods(sls))
@@ -268,6 +278,7 @@ class Apply:
             "removed keys": [key for key in shared_settings(self._served) if key not in edited_keys],
             "new secrets for": changed_keys(self._served, edited, SECRET_KEYS),
             "the new revision of": ["the formula"] if self._has_new_formula else [],
+            "the changes in": ["salt/ and pillar/"] if self._has_new_states else [],
         }
         for what, items in omitted.items():
             if items:

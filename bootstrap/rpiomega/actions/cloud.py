@@ -16,6 +16,7 @@ from rpiomega.errors import BadInput, NodeError, Refused, about_node
 from rpiomega.node.steps.keys import read_minion_keys
 from rpiomega.provision import cloud_instance, preflight, secrets, upload
 from rpiomega.provision.admins import first_boot_keys
+from rpiomega.provision.site_sync import SiteSync
 from rpiomega.remote import known_hosts
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.phases import AnyPhase, NodePhase, Phase, run_phases
@@ -79,6 +80,7 @@ class CloudUp:
         with about_node(session.site.master.name):
             membership = preflight.check_master(session.site, master.remote)
         preflight.require_not_evicted(session.site, self.names, membership)
+        SiteSync(session, membership).require_seen(master)
         apply.require_bootstrapped(session, list(session.site.home_nodes), membership)
         secrets.require_present(session, self._nodes_to_apply(), membership)
         keys = master.query(read_minion_keys, dict.fromkeys(new, ""))

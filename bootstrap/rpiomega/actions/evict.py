@@ -23,9 +23,9 @@ from rpiomega.cloud import inventory as inventories
 from rpiomega.cloud.driver import CloudError
 from rpiomega.errors import ChecksFailed, NodeError, Refused
 from rpiomega.node.steps.eviction import BlockNode, EvictionRecord, Exposure, WriteEviction, read_eviction
-from rpiomega.node.steps.formula import SiteFile
 from rpiomega.node.steps.keys import DeleteKey, RotateSessionKey
 from rpiomega.provision import preflight
+from rpiomega.provision.site_sync import SiteSync
 from rpiomega.remote.boundary import decode
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.phases import Phase, run_phases
@@ -234,6 +234,8 @@ class Eviction:
         name = self.name
         master = self.session.master()
         membership = preflight.check_master(session.site, master.remote, leaving=[name])
+        SiteSync(session, membership, folders=False).require_seen(master)
+        self._membership = membership
         served = parse(membership.site, session.site_file, files=False)
         if name in served.all_nodes:
             self.record = first_record(served, name)
@@ -254,9 +256,9 @@ class Eviction:
         self.session.master().step(WriteEviction(self.name, self.record))
 
     def _revoke_salt_key(self) -> None:
-        site_file = SiteFile(self.session.site_file.read_text(encoding="utf-8"))
-        records = [WriteEviction(self.name, self.record), BlockNode(self.name), site_file]
-        self.session.master().steps([*records, DeleteKey(self.name), RotateSessionKey(self.name)])
+        with SiteSync(self.session, self._membership, folders=False).sending() as site_file:
+            records = [WriteEviction(self.name, self.record), BlockNode(self.name), site_file]
+            self.session.master().steps([*records, DeleteKey(self.name), RotateSessionKey(self.name)])
 
     def _revoke_consul_token(self) -> None:
         if self.session.master().call("rpiomega.revoke", node=self.name, detach=True)["server"]:

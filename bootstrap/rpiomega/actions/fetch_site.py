@@ -19,7 +19,9 @@ from rpiomega.node.steps.formula import SITE_FILES, WIFI_SECRET
 from rpiomega.node.steps.inventory import SERVED
 from rpiomega.node.steps.keys import read_host_keys
 from rpiomega.node.steps.membership import Membership
+from rpiomega.node.steps.site_files import SITE
 from rpiomega.provision import preflight
+from rpiomega.provision.site_sync import SiteSync
 from rpiomega.remote import boundary, known_hosts, reach
 from rpiomega.remote.node import Node
 from rpiomega.remote.session import Session
@@ -61,17 +63,18 @@ def fetch_site(session: Session, request: FetchRequest) -> str:
     login = session.ssh_settings(own_users.model_copy(update={"admin": user or own_users.admin}))
     with Pool(login) as pool:
         master = pool.remote([host])
-        text = _read_site_file(session, master)
+        membership = _read_membership(session, master)
+        text = membership.site
         site = parse(text, Path(f"{host}:{selection.FILE_NAME}"), files=False)
         registered = selection.RegisteredSites.read()
         name = request.name or registered.name_of(path) or site.cluster
         registered.require_free(name, path, NAME_TAKEN_HINT)
         _require_replaceable(path, text, request.force)
+        sync = SiteSync(session, membership)
+        salt_files = _salt_files_to_fetch(path.parent, sync, membership, request.force)
 
-        paths = _fetch_files(session, master, site, text)
-        paths[document.IDENTITY] = own_users.identity
-        paths[document.KNOWN_HOSTS] = own_users.known_hosts if path.exists() else KNOWN_HOSTS
-        _write_site_file(session, document.with_values(text, paths))
+        _take_site_file(session, master, site, text, own_users)
+        sync.fetch(Node(master), [SITE, *salt_files])
         selection.register(name, path, NAME_TAKEN_HINT)
 
         inventory.refresh(session)  # finds the addresses of the cloud nodes
@@ -82,6 +85,45 @@ def fetch_site(session: Session, request: FetchRequest) -> str:
     return name
 
 
+def fetch_changes(session: Session) -> bool:
+    """Take the master's changes that this copy of the site has not seen; return whether there were any.
+
+    :raises Refused: ``other_cluster``
+    :raises SshError, SiteError: the master is unreachable, or its site file is invalid
+    """
+    master = session.master()
+    membership = preflight.membership(master.remote)
+    sync = SiteSync(session, membership)
+    unseen = sync.unseen()
+    if SITE in unseen:
+        site = parse(membership.site, Path(f"{session.site.master.name}:{selection.FILE_NAME}"), files=False)
+        _require_replaceable(session.site_file, membership.site, force=True)
+        _take_site_file(session, master.remote, site, membership.site, session.site.users)
+        del session.site  # it is read again
+        _print_destinations(session)
+    sync.fetch(master, unseen)
+    return bool(unseen)
+
+
+def _take_site_file(session: Session, master: Remote, site: Site, text: str, own_users: Users) -> None:
+    """Write the master's site file and the files that it names, with this workstation's paths."""
+    paths = _fetch_files(session, master, site, text)
+    paths[document.IDENTITY] = own_users.identity
+    paths[document.KNOWN_HOSTS] = own_users.known_hosts if session.site_file.exists() else KNOWN_HOSTS
+    _write_site_file(session, document.with_values(text, paths))
+
+
+def _salt_files_to_fetch(folder: Path, sync: SiteSync, master: Membership, force: bool) -> list[str]:
+    """Return the files of salt/ and pillar/ that differ, except those that were never sent."""
+    unseen = sync.unseen()
+    names = [name for name in sync.changed() if name in master.site_files or name in unseen]
+    for name in names:
+        if (folder / name).exists() and not force:
+            hint = "add --force to replace it; a copy of your file is kept"
+            raise Refused("differs", f"{folder / name} differs from the master's", hint)
+    return names
+
+
 def _own_users(path: Path, request: FetchRequest) -> Users:
     """Return this workstation's login settings: those of the request, of an existing site file, or the defaults."""
     users = load(path, files=False).users if path.exists() else Users()
@@ -89,8 +131,8 @@ def _own_users(path: Path, request: FetchRequest) -> Users:
     return users.model_copy(update={"identity": identity, "port": request.port or users.port})
 
 
-def _read_site_file(session: Session, master: Remote) -> str:
-    """Connect, and return the text of the site file that the machine serves as a Salt master."""
+def _read_membership(session: Session, master: Remote) -> Membership:
+    """Connect, and return the facts of a machine that serves a site file as a Salt master."""
     try:
         master.connect(0)
     except SshError as error:
@@ -101,7 +143,7 @@ def _read_site_file(session: Session, master: Remote) -> str:
     membership = preflight.membership(master)
     if not membership.site:
         raise Refused("not_master", f"{master.at} is not the master of a cluster", _master_hint(membership))
-    return membership.site
+    return membership
 
 
 def _master_hint(membership: Membership) -> str:

@@ -13,12 +13,13 @@ from rpiomega.backup.archive.encrypted import EncryptedArchive
 from rpiomega.backup.kit import Kit
 from rpiomega.backup.repositories import Repositories, open_repositories
 from rpiomega.errors import BadInput, Refused
+from rpiomega.node import site_tree
 from rpiomega.node.steps.formula import SITE_FILES
 from rpiomega.node.steps.inventory import SERVED
 from rpiomega.node.steps.master_saved import MasterSaved
 from rpiomega.provision import admins
 from rpiomega.remote.session import Session
-from rpiomega.site import Site, selection
+from rpiomega.site import Site, salt_folders, seen, selection
 from rpiomega.site import load as load_site
 from rpiomega.site.document import CONSUL_ARCHIVE
 
@@ -65,7 +66,7 @@ def load(
     """Return a lost master's archive. Restore the site file and the files that it names, if they are missing.
 
     Without any site, the current folder becomes the site. Call this before the first use of `session.site`. A dry run
-    writes nothing.
+    writes nothing. The workstation's files then replace those on the new master, which may be older.
 
     :param passphrase_file: for an archive file; None: prompt
     :param at: for a kit: use the newest backup up to this time, in seconds since 1970; 0: the newest
@@ -75,6 +76,7 @@ def load(
         ``no_backup_keys``; the kinds of `EncryptedArchive.decrypt`, `snapshot.find` and `snapshot.read`
     :raises BadInput: there is no site, and the current folder has a site file that is not registered
     """
+    session.overwrite = True
     if session.no_site and session.site_file.exists():
         hint = "if it is this cluster's, run `rpiomega site add .`; otherwise run the command in a new folder"
         raise BadInput(f"{session.site_file.absolute()} exists, but is not a registered site", hint)
@@ -111,7 +113,7 @@ def _record_disk(session: Session, location: DiskLocation | None) -> None:
 def _read_backup(session: Session, repositories: Repositories, master: str, at: float) -> MasterArchive:
     session.say(f"reading the master's backup with {repositories.restic}")
     newest = snapshot.find(repositories, master, at)
-    archive = snapshot.read(repositories, newest)
+    archive = snapshot.read(repositories, newest, session.warn)
     session.say(f"{newest} {repositories.place_of(master, newest.id)}: {archive.describe()}")
 
     def read_copy(key: str, name: str) -> bytes:
@@ -189,3 +191,22 @@ def _restore_site_files(session: Session, archive: MasterArchive, read_copy: sit
         session.say(f"{path}: restored")
         for key in archive.site.users.authorized_keys:
             session.say(f"the saved site file authorizes the key {authorized_keys.label(key)}; revoke it if it is lost")
+    _restore_salt_folders(session, archive.site_files())
+
+
+def _restore_salt_folders(session: Session, saved: dict[str, bytes]) -> None:
+    """Restore the saved files of salt/ and pillar/ that this workstation has not seen. Its own files stay."""
+    folder = session.site_file.parent
+    own = salt_folders.read(folder)
+    own_digests = {name: site_tree.digest(content) for name, content in own.items() if name in saved}
+    saved_digests = {name: site_tree.digest(content) for name, content in saved.items()}
+    # Without any file, the folders were lost with the site file, whatever the workstation has seen.
+    unseen = seen.unseen(session.site_file, own_digests, saved_digests) if own else list(saved)
+    missing = {name: saved[name] for name in unseen if name not in own}
+    for name in missing:
+        session.say(f"{folder / name}: {'would be restored' if session.dry_run else 'restored'}")
+    if session.dry_run:
+        return
+    salt_folders.write(folder, missing)
+    if copies := salt_folders.keep(folder, {name: saved[name] for name in unseen if name in own}):
+        session.say(f"salt/ and pillar/ differ from the saved files, which are now in {copies}; using yours")

@@ -18,11 +18,11 @@ from rpiomega.actions import build, master_archive
 from rpiomega.actions.backup import read_state
 from rpiomega.actions.backup_access import lend_access
 from rpiomega.actions.deploy.restore import data_of_other_nodes, restore_moved_apps
-from rpiomega.actions.states import StateRun, apply_on_node, apply_states
+from rpiomega.actions.states import StateRun, apply_highstate, apply_on_node, apply_states, failed_nodes, lines
 from rpiomega.backup import restore
 from rpiomega.backup.discovery import list_disk
 from rpiomega.errors import CallError, NodeError
-from rpiomega.node import backup_kit
+from rpiomega.node import backup_kit, site_tree
 from rpiomega.node.steps.backup_secrets import BackupKit
 from rpiomega.node.steps.call import Call
 from rpiomega.node.steps.master_restore import MasterFile
@@ -30,6 +30,7 @@ from rpiomega.node.steps.services import wait_for_services
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.phases import NodePhase, Phase
 from rpiomega.remote.session import Session
+from rpiomega.site import salt_folders
 
 # The states that a node needs before its data can be restored. They neither join the swarm nor schedule backups.
 RESTORE_STATES = ["docker", "firewall", "backup.config"]
@@ -125,6 +126,17 @@ class Recovery:
     def install_tools(self, names: Sequence[str]) -> NodePhase:
         """Return the phase that completes the highstate with TOOLS."""
         return NodePhase("Install the development packages", names, lambda row: self.apply(row, ["packages", "b2"]))
+
+    def apply_owners_states(self, names: Sequence[str]) -> list[Phase]:
+        """Return the phase for the owner's top file, if any. It comes last, so that an error in it blocks nothing."""
+
+        def run() -> None:
+            runs = apply_highstate(self.session, names)
+            self.session.say(*lines(runs, changes=False))
+            self.lost += [f"{name}: your states have failed; next: rpiomega apply" for name in failed_nodes(runs)]
+
+        has_top = site_tree.TOP in salt_folders.read(self.session.site_file.parent)
+        return [Phase("Apply your own states", run)] if has_top else []
 
     def record_kit(self, source: master_archive.Source | None) -> None:
         """Record on the restored master that its recovery kit works, if `source` is a kit and is current."""

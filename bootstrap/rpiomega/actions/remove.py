@@ -14,14 +14,15 @@ from typing import Any
 
 from omega.apps.naming import SUPERVISOR
 from omega.apps.node import control
+from omega.core.pillar import OURS_ONLY
 from omega.core.polling import until
 from rpiomega.actions import replication, states
 from rpiomega.actions.managers import connect_manager
 from rpiomega.errors import BadInput, NodeError, Refused
 from rpiomega.node.steps.alerts import silence_alerts
-from rpiomega.node.steps.formula import SiteFile
 from rpiomega.node.steps.keys import DeleteKey, read_minion_keys, wait_for_minions
 from rpiomega.provision import preflight
+from rpiomega.provision.site_sync import SiteSync
 from rpiomega.remote import reach
 from rpiomega.remote.node import Node
 from rpiomega.remote.phases import Phase
@@ -276,6 +277,8 @@ class Removal:
         """
         name = self.name
         master = preflight.check_master(self.site, self.session.master().remote, leaving=[name])
+        self._sync = SiteSync(self.session, master, folders=False)
+        self._sync.require_seen(self.session.master())
         entry = (settings(master.site).get("nodes") or {}).get(name)
         if isinstance(entry, dict) and bool(entry.get("cloud")) != self.request.cloud:
             if self.request.cloud:
@@ -311,7 +314,8 @@ class Removal:
 
     def _copy_site(self) -> None:
         """Update the master's site file first: with the old one, the next apply would add the node again."""
-        self._master.step(SiteFile(self.session.site_file.read_text(encoding="utf-8")))
+        with self._sync.sending() as site_file:
+            self._master.step(site_file)
 
     def _leave_swarm(self) -> None:
         run = self._run_states("state.single", fun="swarm.absent", name=self.site.cluster)
@@ -333,7 +337,12 @@ class Removal:
                 self.session.node(monitor).invoke(silence_alerts, [self.name])
         for function in ("rpiomega.leave_consul", "rpiomega.leave_clock", "rpiomega.leave_backup"):
             self._node.call(function, detach=True)
-        self._run_states("state.apply", mods="alerts.clean,monitoring.clean,firewall.clean", queue=states.QUEUE)
+        self._run_states(
+            "state.apply",
+            mods="alerts.clean,monitoring.clean,firewall.clean",
+            queue=states.QUEUE,
+            pillar=OURS_ONLY,
+        )
         # Last: a resumed run skips this phase if the minion does not respond.
         for function in ("service.disable", "service.stop"):
             if self._node.call(function, name="salt-minion") is not True:
@@ -357,7 +366,7 @@ class Removal:
     def _update_firewalls(self) -> None:
         """Update the remaining nodes' states that list the nodes. A node that is down does not stop this."""
         others = [name for name in self.site.nodes if name != self.name]
-        runs = states.apply_highstate(self.session, others, mods=states.ADMISSION)
+        runs = states.apply_highstate(self.session, others, mods=states.ADMISSION, pillar=OURS_ONLY)
         for name in states.failed_nodes(runs):
             self._say(f"still admitted by the firewall of {name}: later, run `rpiomega apply {name}`")
 

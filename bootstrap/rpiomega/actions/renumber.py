@@ -30,6 +30,7 @@ from rpiomega.node.steps.network import ConfigureNetwork
 from rpiomega.node.steps.renumbering import MarkRenumbering, Uplink, probe_addresses, read_uplink
 from rpiomega.provision import preflight, secrets, static_address, upload
 from rpiomega.provision.scan import hosts
+from rpiomega.provision.site_sync import SiteSync
 from rpiomega.remote import known_hosts, reach
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.locate import Locator
@@ -183,6 +184,7 @@ class Renumbering:
             revision.refuse_downgrade(self._master.formula_version)
         secrets.require_present(session, session.select(), self._master)
         self._check_site_file()
+        SiteSync(session, self._master).require_seen(session.master())
 
         self._records = records.read(session)
         problems = [*self._name_server_problems(), *self._app_problems(), *self._addresses_in_use()]

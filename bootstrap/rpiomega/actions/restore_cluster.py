@@ -169,7 +169,7 @@ def phases(
         if site.backup.enabled:
             result.append(recovery.restore_moved_apps(nodes))
         result.append(recovery.wait_for_services(lambda: manager))
-    return [*result, recovery.install_tools(nodes)]
+    return [*result, recovery.install_tools(nodes), *recovery.apply_owners_states(nodes)]
 
 
 def refuse_live_node(membership: Membership, restored: dict[str, Any]) -> None:

@@ -11,13 +11,14 @@ from dataclasses import dataclass, field
 from typing import Annotated, Any
 
 from omega.core import mask
+from omega.core.pillar import OURS_ONLY
 from omega.core.schema import Keys
 from rpiomega.errors import ChecksFailed, NodeError, about_node, on_interrupt
 from rpiomega.remote import boundary, report
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.node import Node
 from rpiomega.remote.session import Session
-from rpiomega.site import Site
+from rpiomega.site import Site, salt_folders
 
 TIMEOUT = 4 * 3600.0  # seconds; a last resort, because each state has its own timeouts
 # A number makes Salt wait for up to that many other state runs. With True, Salt 3008 queues the job and returns.
@@ -28,6 +29,8 @@ SYNC_MODULES = "rpiomega.modules"
 ADMISSION = "firewall,wireguard,monitoring,dashboard,backup.server"
 # The comment of a state that did not run (salt/state.py, call_chunk).
 REQUISITE_FAILED = "One or more requisite failed"
+# Salt quotes the rendered lines around an error, which may contain secrets (salt.utils.stringutils.get_context).
+QUOTED_LINES = "\n\n---\n"
 MAX_FAILURE_LINES = 12
 MAX_CHANGE_WIDTH = 100
 StateResult = Annotated[dict[str, Any], Keys({}, __run_num__=int, warnings=list[Any])]
@@ -90,8 +93,22 @@ def _text(value: Any) -> str:
 def _call(node: Node, **arguments: Any) -> StateRun:
     """Call `state.apply`, and write its complete result to the node's log."""
     returned = node.call("state.apply", queue=QUEUE, detach=True, timeout=TIMEOUT, **arguments)
-    node.on_event({"event": "log", "text": json.dumps(mask.masked(returned), indent=2)})
+    if isinstance(returned, list):
+        returned = [str(error).partition(QUOTED_LINES)[0] for error in returned]
+    node.on_event({"event": "log", "text": json.dumps(mask.masked(_without_owners_changes(returned)), indent=2)})
     return parse(returned)
+
+
+def _without_owners_changes(returned: Any) -> Any:
+    """Hide the changes of the owner's states: the diff of a file may show a secret from the pillar."""
+    if not isinstance(returned, dict):
+        return returned
+    ours = salt_folders.formula_states()
+    hidden = {}
+    for key, state in returned.items():
+        if isinstance(state, dict) and state.get("changes") and str(state.get("__sls__")).split(".")[0] not in ours:
+            hidden[key] = {**state, "changes": mask.HIDDEN}
+    return returned | hidden
 
 
 def mods(names: Sequence[str]) -> str | None:
@@ -100,8 +117,8 @@ def mods(names: Sequence[str]) -> str | None:
 
 
 def apply_states(node: Node, names: Sequence[str] = (), **arguments: Any) -> StateRun:
-    """Apply the named states on one node, by default the highstate. Raise NodeError if a state fails."""
-    run = _call(node, mods=mods(names), **arguments)
+    """Apply the named states on one node, by default all of rpiomega. Raise NodeError if a state fails."""
+    run = _call(node, mods=mods(names), pillar=OURS_ONLY, **arguments)
     if failures := run.failures:
         first = failures[0]
         more = f" (and {len(failures) - 1} more)" if len(failures) > 1 else ""

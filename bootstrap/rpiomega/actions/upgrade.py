@@ -13,9 +13,10 @@ from dataclasses import asdict, dataclass, replace
 from typing import Any
 
 from rpiomega.errors import BadInput, ChecksFailed, Stopped, about_node
-from rpiomega.node.steps.formula import SiteFile
+from rpiomega.node.steps.site_files import SiteFiles
 from rpiomega.provision import preflight
 from rpiomega.provision.reboot import reboot
+from rpiomega.provision.site_sync import SiteSync
 from rpiomega.remote import boundary
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.node import Event, Node
@@ -99,13 +100,14 @@ class ClusterUpgrade:
         """Connect to the master, and refuse a site file that belongs to another cluster."""
         with about_node(self._master):
             self._node = self._session.master()
-            preflight.check_master(self._session.site, self._node.remote)
+            membership = preflight.check_master(self._session.site, self._node.remote)
+        self._sync = SiteSync(self._session, membership, folders=False)
+        self._sync.require_seen(self._node)
 
     def _send_site_file(self) -> bool:
         """Write the site file on the master, except in a dry run; return whether the master's file differed."""
-        step = SiteFile(self._session.site_file.read_text(encoding="utf-8"))
-        with about_node(self._master):
-            return bool(self._node.steps([step], self._session.dry_run)[SiteFile].diff)
+        with about_node(self._master), self._sync.sending() as step:
+            return bool(self._node.steps([step], self._session.dry_run)[SiteFiles].diff)
 
     def _print_plan(self) -> None:
         session = self._session

@@ -18,13 +18,14 @@ from rpiomega.remote.session import Session
 @options.nodes
 @options.connection(wait=10)
 @options.dry_run
+@options.overwrite
 @click.option("--downgrade", is_flag=True, help="Send this version's formula even if the cluster runs a newer one.")
 @options.pass_session
 def apply(session: Session, nodes: tuple[str, ...], downgrade: bool) -> None:
     """Apply the site file to the cluster.
 
-    Checks the site file, sends it to the master with the formula, and applies the Salt states on all nodes, or on those
-    named. Prints only changes and failures; the nodes' logs have the full result.
+    Checks the site file, sends it to the master with the formula and your salt/ and pillar/, and applies the Salt
+    states on all nodes, or on those named. Prints only changes and failures; the nodes' logs have the full result.
     """
     started = time.monotonic()
     inventory.refresh(session)
@@ -43,6 +44,7 @@ def apply(session: Session, nodes: tuple[str, ...], downgrade: bool) -> None:
     help="In a new network: the address of an app that has its own. Default: it keeps its last number.",
 )
 @click.option("--data", multiple=True, metavar="APP=NODE", help="In a new network: as for `rpiomega rebuild`.")
+@options.overwrite
 @options.yes
 @options.pass_session
 def up(

@@ -21,6 +21,7 @@ from rpiomega.remote.session import Session
 @options.nodes
 @options.connection()
 @options.dry_run
+@options.overwrite
 @options.as_json
 @click.option("--new-master", is_flag=True, help="Let minions of another master switch to this site's master.")
 @click.option("--renew-identity", is_flag=True, help="Renew the identity of a cloned card, even on a swarm member.")

@@ -144,6 +144,9 @@ new_site = _site_option("new_site", help="Write to this folder or file instead, 
 ssh_config = _connection_option("--ssh-config", type=EXISTING_FILE, help="An ssh_config to use instead of yours.")
 dry_run = _session_option("--dry-run", is_flag=True, help="Show what would change; change nothing.")
 yes = _session_option("--yes", is_flag=True, help="Do not ask for confirmation.")
+overwrite = _session_option(
+    "--overwrite", is_flag=True, help="Replace changes on the master that you have not fetched; it keeps a copy."
+)
 as_json = _session_option("--json", "as_json", is_flag=True, help="Print JSON on standard output.")
 passphrase_file = click.option(
     "--passphrase-file", type=EXISTING_FILE, help="A file with the master archive's passphrase; default: prompt."

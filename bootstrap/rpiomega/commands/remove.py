@@ -22,6 +22,7 @@ from rpiomega.site.values import Name
 @click.argument("name", metavar="NODE", type=options.NODE)
 @options.connection()
 @options.dry_run
+@options.overwrite
 @options.yes
 @click.option("--force-dead", is_flag=True, help="The node is unreachable and will never return.")
 @click.option("--compromised", is_flag=True, help="The node was stolen or broken into: evict it and rotate secrets.")

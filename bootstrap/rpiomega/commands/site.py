@@ -7,7 +7,7 @@ from pathlib import Path
 import click
 from rich.table import Table
 
-from rpiomega.actions.fetch_site import FetchRequest, fetch_site
+from rpiomega.actions.fetch_site import FetchRequest, fetch_changes, fetch_site
 from rpiomega.commands import options
 from rpiomega.remote import terminal
 from rpiomega.remote.session import Session
@@ -53,7 +53,7 @@ def use(name: str) -> None:
 @click.option("--from", "source", metavar="[USER@]HOST", help="Fetch the site from this master of a running cluster.")
 @click.option("--identity", type=options.EXISTING_FILE, help="With --from: your private SSH key; default: ssh's.")
 @click.option("--port", type=click.IntRange(1, 65535), help="With --from: the SSH port.")
-@click.option("--force", is_flag=True, help="With --from: replace a site file that differs from the master's.")
+@click.option("--force", is_flag=True, help="With --from: replace files that differ from the master's.")
 @options.ssh_config
 @options.pass_session
 def add(
@@ -69,8 +69,8 @@ def add(
 
     PATH is the site's folder, such as a clone of your repository, or its site file. Default: the current folder.
 
-    With --from, first fetch the site file, the files that it names and the nodes' host keys into PATH. USER is pi,
-    unless PATH has a site file. See `rpiomega help admins`.
+    With --from, first fetch the site file, the files that it names, salt/, pillar/ and the nodes' host keys into PATH.
+    USER is pi, unless PATH has a site file. See `rpiomega help admins`.
     """
     if name and not selection.NAME.fullmatch(name):
         raise click.BadParameter("use letters, digits and hyphens", param_hint="--name")
@@ -84,6 +84,21 @@ def add(
         name = name or cluster
         selection.register(name, session.site_file, "choose another --name")
     click.echo(f"{name} is now the current site: {session.site_file.absolute()}")
+
+
+@site.command()
+@options.connection(wait=10)
+@options.pass_session
+def fetch(session: Session) -> None:
+    """Take the changes that were made on the master, or sent by another computer.
+
+    Fetches the site file, and the files in salt/ and pillar/, if the master has a version that you have not seen.
+    Copies of your files are kept. See `rpiomega help salt changes-on-the-master`.
+    """
+    if fetch_changes(session):
+        session.say(f"next: review the changes, then run `rpiomega apply{session.site_option}`")
+    else:
+        session.say("the master has no changes that you have not seen")
 
 
 @site.command()

@@ -27,6 +27,7 @@ from rpiomega.provision import firewall, keys, prepare, salt_builds, static_addr
 from rpiomega.provision.preflight import Preflight, warn_about_memory, warn_about_pool
 from rpiomega.provision.reboot import reboot
 from rpiomega.provision.salt_builds import Builders, SaltBuildCache
+from rpiomega.provision.site_sync import SiteSync
 from rpiomega.provision.tunnel import TunnelSetup
 from rpiomega.remote import known_hosts
 from rpiomega.remote.bulk import Bulk, Row
@@ -116,7 +117,7 @@ class Bootstrap:
         row.advance(1, STAGES)
         row.start("ssh")
         remote = self.preflight.passed(row.name)
-        self._check_board(node)
+        self._check_board(node, remote)
         is_master = node is self.site.master
         static = self.site.network.manage and not node.is_remote
         row.advance(2, STAGES)
@@ -154,13 +155,16 @@ class Bootstrap:
         else:
             self.fingerprints[row.name] = self._run_steps(remote, row, [minion])[Minion].result
 
-    def _check_board(self, node: SiteNode) -> None:
+    def _check_board(self, node: SiteNode, remote: Remote) -> None:
         """Raise if the preflight's facts forbid the bootstrap of a node, and warn about scarce resources."""
         membership = self.preflight.memberships.get(node.name)
         if membership and membership.architecture and not membership.swarm:  # a member has its image already
             upload.check_consul_archive(self.session, membership.architecture)
         if (master := self.preflight.memberships.get(self.site.master.name)) and not self.site.formula.remote:
             revision.refuse_downgrade(master.formula_version)
+        if master:
+            shown_by = Node(remote) if node is self.site.master else None
+            SiteSync(self.session, master).require_seen(shown_by)
         if node.cloud and not (self.options.new_instances or (membership and membership.node)):
             raise NodeError("the set-up of this instance was interrupted", f"rpiomega cloud up {node.name}")
         if membership:
@@ -173,7 +177,9 @@ class Bootstrap:
         # Salt comes first: other nodes wait for its build, and the user of its packages must read the site file.
         steps = self._salt(remote, row, inventory.salt, is_master=True)
         steps.append(upload.formula_step(self.session, remote, row, inventory))
-        return self._run_steps(remote, row, [*steps, *upload.master_steps(self.site, inventory)])[Master].result
+        with SiteSync(self.session, self.preflight.memberships[row.name]).sending() as site_files:
+            outcomes = self._run_steps(remote, row, [*steps, site_files, *upload.master_steps(self.site, inventory)])
+        return outcomes[Master].result
 
     def _prepare(self, node: Node, name: str, identity: Identity) -> str:
         """Renew the identity of a cloned card, and disable SSH password authentication if the site requires it.

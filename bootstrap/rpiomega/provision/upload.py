@@ -1,4 +1,4 @@
-"""What the master gets from the workstation: the site file, the files that it names, the formula and its settings."""
+"""What the master gets from the workstation: the files that the site file names, the formula and its settings."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from rpiomega.provision import formula, static_address
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import Remote
-from rpiomega.site import Site
+from rpiomega.site import Site, salt_folders
 
 INCOMING = "/srv/rpiomega/incoming"
 
@@ -42,6 +42,7 @@ def check_workstation(session: Session) -> None:
     if not shutil.which("ssh-keygen"):
         raise NodeError("the ssh-keygen command is missing on this machine", "install openssh-client")
     _backup_copies(session)
+    salt_folders.read_checked(session.site_file.parent)
     if not session.site.formula.remote:
         formula.find()
 
@@ -116,9 +117,8 @@ def formula_step(session: Session, remote: Remote, row: Row, inventory: Inventor
             file = replace(file, incoming=f"{INCOMING}/{file.name}")
             remote.upload(path, file.incoming)
         files.append(file)
-    text = session.site_file.read_text(encoding="utf-8")
     signers = list(source.signers) if source.remote else []
-    step = InstallFormula(source.branch, text, source.remote, signers, files=files, named=_backup_copies(session))
+    step = InstallFormula(source.branch, source.remote, signers, files=files, named=_backup_copies(session))
     if source.remote:
         return step
     own = formula.find()

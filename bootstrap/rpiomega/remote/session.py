@@ -42,6 +42,7 @@ class Session:
     :param wait: seconds to wait for a node's SSH server
     :param dry_run: the action must not change anything
     :param yes: do not ask for confirmation
+    :param overwrite: send the site even if that erases changes on the master, which keeps a copy
     :param as_json: standard output is reserved for the result; messages and progress go to standard error
     :param print_steps: without a terminal, print a line for each step of each node; the logs have them
     """
@@ -55,6 +56,7 @@ class Session:
     wait: float = 60.0
     dry_run: bool = False
     yes: bool = False
+    overwrite: bool = False
     as_json: bool = False
     print_steps: bool = True
 

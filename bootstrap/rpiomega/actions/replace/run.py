@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from omega.core import layout
+from omega.core.pillar import OURS_ONLY
 from omega.core.polling import until
 from omega.core.service_data import within
 from omega.repository.backup_disk import DiskLocation
@@ -214,7 +215,8 @@ class Replacement:
             phases.append(recovery.wait_for_services(lambda: connect_manager(self.session, avoid=self.name)[0]))
         if self.eviction:
             phases += self.eviction.rotation_phases()
-        return [*phases, recovery.install_tools(nodes), Phase("Mark the replacement as complete", self._finish)]
+        phases += [recovery.install_tools(nodes), *recovery.apply_owners_states(nodes)]
+        return [*phases, Phase("Mark the replacement as complete", self._finish)]
 
     def _is_only_consul_server(self) -> bool:
         return self.site.consul_servers == [self.name]
@@ -331,7 +333,8 @@ class Replacement:
         for name in unresponsive:
             session.say(f"{name}: skipped: does not respond to the master")
         self._restore_labels()
-        runs = states.apply_highstate(session, [name for name in targets if name not in unresponsive], exclude=TOOLS)
+        responsive = [name for name in targets if name not in unresponsive]
+        runs = states.apply_highstate(session, responsive, exclude=TOOLS, pillar=OURS_ONLY)
         session.say(*states.lines(runs, changes=False), states.summary(runs))
         for run in runs.values():
             self.recovery.record_unbuilt(run)

@@ -15,6 +15,7 @@ from pathlib import Path, PurePosixPath
 from omega.core import layout, rfc3339
 from omega.core.service_data import within
 from rpiomega.errors import Refused
+from rpiomega.node import site_tree
 from rpiomega.node.steps.master_restore import MasterFile
 from rpiomega.remote.report import count
 from rpiomega.site import Site, SiteError, load
@@ -22,7 +23,7 @@ from rpiomega.site import Site, SiteError, load
 SALT = "/etc/salt"
 PKI = f"{SALT}/pki"
 # The rest of /etc/salt comes from Salt's packages.
-FOLDERS = (layout.SECRETS, PKI, f"{SALT}/master.d", f"{SALT}/minion.d", layout.PILLAR)
+FOLDERS = (layout.SECRETS, PKI, f"{SALT}/master.d", f"{SALT}/minion.d", layout.PILLAR, layout.SITE_FOLDER)
 
 SITE_FILE = f"{layout.PILLAR}/site.sls"
 PRIVATE_KEY = f"{SALT}/pki/master/master.pem"
@@ -53,6 +54,11 @@ class MasterArchive:
     def read(self, path: str) -> bytes:
         """Return the content of a file; empty if the archive does not contain it."""
         return _read(self.files, path)
+
+    def site_files(self) -> dict[str, bytes]:
+        """Return name -> content for the owner's salt/ and pillar/; see `rpiomega.node.site_tree`."""
+        by_name = {item.path.removeprefix(f"{layout.SITE_FOLDER}/"): item for item in self.files if item.kind == "file"}
+        return {name: base64.b64decode(item.content) for name, item in by_name.items() if site_tree.is_name(name)}
 
     @property
     def identity(self) -> str:

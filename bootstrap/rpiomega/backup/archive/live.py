@@ -6,6 +6,7 @@ import time
 
 from omega.core import layout
 from omega.core.process import last_line
+from omega.core.service_data import within
 from rpiomega.backup.archive import content
 from rpiomega.backup.archive.content import CONSUL_CA, FOLDERS, MasterArchive
 from rpiomega.errors import NodeError, Refused
@@ -56,6 +57,8 @@ def write(node: Node, files: list[MasterFile], force: bool = False, resume: bool
     :param resume: if the board already has the master's key, write only the missing files
     :raises NodeError: a file differs
     """
+    # The bootstrap sends these from the workstation, to which `master_archive.load` has restored them.
+    files = [item for item in files if not within(item.path, layout.SITE_FOLDER)]
     try:
         preview = node.step(MasterRestore(files, force=True), dry_run=True)
     except SshError as error:

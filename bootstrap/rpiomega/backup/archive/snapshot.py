@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import posixpath
 import time
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
@@ -59,7 +60,7 @@ def find(repositories: Repositories, master: str, at: float) -> MasterSnapshot:
     return MasterSnapshot(master, entries[-1]["id"], seconds(entries[-1]["time"]), entries[-1]["paths"])
 
 
-def read(repositories: Repositories, snapshot: MasterSnapshot) -> MasterArchive:
+def read(repositories: Repositories, snapshot: MasterSnapshot, warn: Callable[[str], object] = print) -> MasterArchive:
     """Return the archive in a snapshot, after checking that it belongs to the kit's cluster. restic verifies the data.
 
     :raises Refused: ``other_cluster``, ``damaged``, or as `content.create`
@@ -72,6 +73,11 @@ def read(repositories: Repositories, snapshot: MasterSnapshot) -> MasterArchive:
     manifest = _parse_json(manifest_text, "the manifest", origin)
     _expect(manifest, {"cluster": kit["cluster"], "node": snapshot.node, "group": "salt"}, "the manifest", origin)
     files = [item for folder in DUMPED_FOLDERS for item in _read_folder(repositories, snapshot, folder)]
+    try:
+        if repositories.list_files(snapshot.node, snapshot.id, layout.SITE_FOLDER):
+            files += _read_folder(repositories, snapshot, layout.SITE_FOLDER)
+    except Refused as error:  # a large file that was put there by hand must not block the restore
+        warn(f"warning: the saved salt/ and pillar/ are left in the backup: {error.message}")
     archive = content.create(files, snapshot.time, origin)
     # The node may have written this snapshot as a worker, but only a master knows the recovery phrase.
     if archive.read(RECOVERY_PHRASE).decode(errors="replace").lower().split() != kit["recovery"].split():

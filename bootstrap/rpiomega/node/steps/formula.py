@@ -1,4 +1,4 @@
-"""Installs the formula, the site file and the served archives on the master."""
+"""Installs the formula and the served archives on the master."""
 
 from __future__ import annotations
 
@@ -12,7 +12,6 @@ from omega.core.git import PGP, FormulaError, GitFailed, check_signature
 from omega.formula import releases, served
 from rpiomega.node import apt, files, service
 from rpiomega.node.errors import StepError
-from rpiomega.node.files import File, FileStep
 from rpiomega.node.formula_tree import BARE, commit
 from rpiomega.node.step import Diff, Step
 from rpiomega.node.steps.inventory import SERVED, SUMS, ServedFile, known_sums, missing_files, sum_entry
@@ -26,9 +25,8 @@ LOG = "see this node's log"
 
 @dataclass
 class InstallFormula(Step[None]):
-    """Installs the formula's checkout, the site file and the files for all nodes.
+    """Installs the formula's checkout and the files for all nodes.
 
-    :param site: the site file's text
     :param signers: the keys allowed to sign the first commit of a `remote`; see `omega.core.git`
     :param commit: the commit to check out if there is no `remote`
     :param bundle: path of a git bundle with that commit; empty if the board has the commit
@@ -37,7 +35,6 @@ class InstallFormula(Step[None]):
     step_name = "formula"
 
     branch: str
-    site: str
     remote: str = ""
     signers: list[str] = field(default_factory=list)
     commit: str = ""
@@ -46,7 +43,7 @@ class InstallFormula(Step[None]):
     named: dict[str, str] = field(default_factory=dict, repr=False)  # CA_BUNDLE, WIFI_SECRET -> text, for SITE_FILES
 
     def check(self) -> Diff:
-        diff = _site_file(self.site).diff(self.board)
+        diff = Diff()
         for path in self._stale_copies():
             diff.add(f"update {path}")
         for name in missing_files(self.board, self.files):
@@ -71,7 +68,6 @@ class InstallFormula(Step[None]):
             self._switch()
             served.clear_cache(MASTER_CACHE)
         os.makedirs(os.path.dirname(layout.SITE_FILE), exist_ok=True)
-        _site_file(self.site).apply(self.board)
         for path, text in self._stale_copies().items():
             if text is None:
                 core_files.remove(self.board.path(path))
@@ -156,28 +152,3 @@ class InstallFormula(Step[None]):
         known = known_sums(self.board)
         known[item.name] = sum_entry(path, item.sha256)
         files.write(SUMS, json.dumps(known) + "\n", 0o644)
-
-
-@dataclass
-class SiteFile(FileStep):
-    """Writes the site file on the master; the formula stays as it is.
-
-    :param site: the file's text
-    """
-
-    step_name = "site"
-
-    site: str
-
-    def file(self) -> File:
-        return _site_file(self.site)
-
-
-def _site_file(text: str) -> File:
-    # Salt's packages run the master as user salt.
-    return File(layout.SITE_FILE, text, 0o640, f"root:{'salt' if _has_group('salt') else 'root'}")
-
-
-def _has_group(name: str) -> bool:
-    with open("/etc/group", encoding="utf-8") as handle:
-        return any(line.startswith(f"{name}:") for line in handle)

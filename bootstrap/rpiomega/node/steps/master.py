@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import pwd
 import re
@@ -9,7 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from omega.core import layout
-from rpiomega.node import salt_config, saltkeys, service
+from rpiomega.node import salt_config, saltkeys, service, site_tree
 from rpiomega.node.errors import StepError
 from rpiomega.node.files import File, apply_all
 from rpiomega.node.step import Diff, Step
@@ -41,7 +42,7 @@ file_roots:
     - /srv/rpiomega/formula/salt
     - /srv/rpiomega/served
     - {archives}
-# The site's pillar comes first, so that the formula cannot override it.
+{site_roots}# The site's pillar comes first, so that the formula cannot override it.
 pillar_roots:
   base:
     - /srv/rpiomega/pillar
@@ -55,6 +56,8 @@ ext_pillar:
   - rpiomega:
       secrets: {secrets}
       archives: {archives}
+  - rpiomega_site:
+      folder: {site}
 reactor:
   - rpiomega/swarm/joined:
     - /srv/rpiomega/formula/salt/reactor/swarm_joined.sls
@@ -127,13 +130,21 @@ class Master(Step[str]):
         os.sync()  # Salt does not sync, and the master cannot start with a key that a power loss left empty
 
     def _files(self) -> list[File]:
-        text = CONFIG.format(secrets=layout.SECRETS, archives=MODULE_ARCHIVES)
+        roots = "".join(f"    - {json.dumps(root)}\n" for root in self._site_roots())
+        text = CONFIG.format(
+            secrets=layout.SECRETS, archives=MODULE_ARCHIVES, site=layout.SITE_FOLDER, site_roots=roots
+        )
         if self.managers:
             # Salt matches these patterns with re.match, which is not anchored at the end.
             text += "# Managers ask a node whether it has the data of an app or a stack.\npeer:\n"
             text += "".join(f"  '{re.escape(name)}$': {PEER_FUNCTIONS}\n" for name in self.managers)
         desired = [File(layout.MASTER_CONFIG, text)]
         return desired + service.unit_files(self.board, self.kind, UNIT, "Salt master", "salt-master")
+
+    def _site_roots(self) -> list[str]:
+        """Return the owner's salt/, and each formula in it. Salt would expand a pattern only when it starts."""
+        formulas = self.board.glob(f"{layout.SITE_FOLDER}/{site_tree.FORMULAS}/*")
+        return [f"{layout.SITE_FOLDER}/salt", *(path for path in formulas if os.path.isdir(self.board.path(path)))]
 
     def _effective_settings(self) -> dict[str, Any]:
         """Return the master's essential settings and `user`. Raise StepError if another file is unsafe or conflicts.

@@ -14,7 +14,7 @@ from rpiomega.node import formula_tree, mark, saltkeys
 from rpiomega.node.board import Board
 from rpiomega.node.doctor import identity, system
 from rpiomega.node.network import links
-from rpiomega.node.steps import renumbering
+from rpiomega.node.steps import renumbering, site_files
 from rpiomega.node.steps.eviction import block_file
 from rpiomega.node.steps.machineid import in_swarm
 
@@ -35,7 +35,8 @@ class Membership:
     unknown; `source`: the address from which it connects to the peer, "" if unknown; `memory_mb`: MiB, 0
     if unknown; `formula_version`: the version of rpiomega whose formula it has as a master; `evicted`: the names that
     it blocks as a master; `secrets`: the result of `provided_secrets`; `is_renumbering`: as a master, whether
-    `rpiomega up` has begun to change the nodes' addresses, and has not finished.
+    `rpiomega up` has begun to change the nodes' addresses, and has not finished; `site_files`: name -> digest of
+    the owner's salt/ and pillar/ on a master.
     """
 
     start: list[str]
@@ -55,6 +56,7 @@ class Membership:
     evicted: list[str] = field(default_factory=list)
     secrets: list[str] = field(default_factory=list)
     is_renumbering: bool = False
+    site_files: dict[str, str] = field(default_factory=dict)
 
 
 def provided_secrets(board: Board) -> list[str]:
@@ -85,6 +87,7 @@ def read_membership(board: Board, peer: str = "") -> Membership:
         cached_master=saltkeys.fingerprint(board.read(saltkeys.CACHED_MASTER)),
         master_finger=saltkeys.fingerprint(board.read(saltkeys.MASTER_PUB)),
         site=formula_tree.served_site(board),
+        site_files=site_files.read_digests(board),
         accepted=sorted(os.listdir(folder)) if serves and os.path.isdir(folder) else [],
         formula_version=formula_tree.version(board),
         evicted=[path.rpartition(layout.EVICTED.format(""))[2] for path in glob.glob(board.path(block_file("*")))],

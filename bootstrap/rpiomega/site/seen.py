@@ -1,0 +1,87 @@
+"""The versions of the site's files that this copy has seen: replacing one of them on the master loses nothing.
+
+A version is seen if this copy has last sent or fetched it, or if git has it in the history since then. The record is in
+the site's folder, so it follows the folder. A fresh clone has none, and relies on its history.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import re
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+
+from omega.core import files, git
+from rpiomega.node import site_tree
+from rpiomega.node.site_tree import ABSENT
+from rpiomega.node.steps.site_files import SITE
+from rpiomega.site import document, salt_folders
+
+Digests = Mapping[str, str]  # name -> digest, without the missing files
+
+
+def site_digest(text: str) -> str:
+    """Return the digest of a site file's settings. Comments and paths differ between workstations."""
+    shared = document.shared_settings(document.settings(text))
+    return site_tree.digest(json.dumps(shared or text, sort_keys=True, default=str).encode())
+
+
+def unseen(site_file: Path, own: Digests, masters: Digests) -> list[str]:
+    """Return the names whose change or removal on the master would be lost if it got the files `own`."""
+    record = _read(site_file)
+    names = []
+    for name in sorted({*own, *masters}):
+        theirs = masters.get(name, ABSENT)
+        if theirs in (own.get(name, ABSENT), *record.get(name, [ABSENT])):
+            continue
+        if not _is_in_history(site_file, name, own.get(name, ABSENT), theirs, record.get(name, [])):
+            names.append(name)
+    return names
+
+
+def remember(site_file: Path, versions: Mapping[str, list[str]]) -> None:
+    """Record name -> the digests that the master may have: two while a file is being sent, otherwise one."""
+    record = _read(site_file) | dict(versions)
+    present = {name: digests for name, digests in record.items() if set(digests) != {ABSENT}}
+    with contextlib.suppress(OSError):  # a read-only checkout still has its history
+        salt_folders.state_folder(site_file.parent)
+        files.write(str(_path(site_file)), json.dumps(present, indent=2), 0o600)
+
+
+def _path(site_file: Path) -> Path:
+    return site_file.absolute().parent / salt_folders.STATE / f"{site_file.name}.seen"
+
+
+def _read(site_file: Path) -> dict[str, list[str]]:
+    try:
+        return dict(json.loads(_path(site_file).read_bytes()))
+    except (OSError, ValueError):
+        return {}
+
+
+def _is_in_history(site_file: Path, name: str, own: str, theirs: str, recorded: list[str]) -> bool:
+    """A version from before the recorded one does not count: then someone has undone a change on the master."""
+    if own in recorded:
+        return False
+    for digest in _history(site_file, name):
+        if digest == theirs:
+            return True
+        if digest in recorded:
+            break
+    return False
+
+
+def _history(site_file: Path, name: str) -> Iterator[str]:
+    """Yield the digests of a file's committed versions, newest first; none without git."""
+    path = site_file.resolve() if name == SITE else site_file.resolve().parent / name
+    folder = next(parent for parent in path.parents if parent.is_dir())  # it may be in a submodule
+    options = ["--full-history", "-m", "--format=", "--raw", "--no-abbrev", "--no-renames", "--no-color"]
+    log = git.query(str(folder), "--literal-pathspecs", "log", *options, "--", str(path.relative_to(folder)))
+    for blob in re.findall(r"(?m)^:\d+ \d+ \w+ (\w+) ", log):
+        if not blob.strip("0"):
+            yield ABSENT
+        elif name == SITE:
+            yield site_digest(git.query(str(folder), "cat-file", "blob", blob))
+        else:
+            yield blob
