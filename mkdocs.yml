@@ -64,6 +64,7 @@ nav:
       - how-to/maintenance.md
       - how-to/upgrade.md
       - how-to/reset.md
+      - how-to/salt.md
       - how-to/masterless.md
       - how-to/troubleshooting.md
   - Reference:

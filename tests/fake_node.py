@@ -5,7 +5,9 @@ import json
 from omega.core import rpc
 from rpiomega.node.step import Step
 from rpiomega.node.steps.call import Call
+from rpiomega.node.steps.site_files import SITE
 from rpiomega.remote.node import Node, Outcome, Outcomes, key_of
+from rpiomega.site import seen
 
 
 class FakeNode(Node):
@@ -64,3 +66,8 @@ class FakeNode(Node):
         if isinstance(answer, BaseException):
             raise answer
         return answer
+
+
+def has_sent(site_file, text):
+    """Record that this copy of the site has sent the site file `text`, so that a command may replace that."""
+    seen.remember(site_file, {SITE: [seen.site_digest(text)]})

@@ -1,6 +1,6 @@
 """Runs the commands of each lesson in docs/learn, and compares their output.
 
-The lessons commit, so they run in a clone of the checkout. Their lab must be called `demo`: after `make demo`, set
+A lesson commits, so they run in a clone of the checkout. Their lab must be called `demo`: after `make demo`, set
 RPIOMEGA_LAB=demo.
 """
 

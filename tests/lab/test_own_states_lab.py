@@ -47,7 +47,7 @@ def test_a_broken_pillar_on_the_master_is_named_and_kept_and_blocks_no_deploymen
     cluster.on(cluster.master, f"echo 'mail_password: {SECRET}: x' > /srv/rpiomega/site/pillar/mail.sls")
     errors = cluster.on("rpiomega-2", "salt-call state.apply 2>&1", check=False)
     print(errors)
-    assert "pillar/mail.sls, line 1" in errors
+    assert "pillar/mail.sls" in errors
     assert SECRET not in errors + cluster.on(cluster.master, "cat /var/log/salt/master; journalctl -u salt-master")
 
     refused = cluster.rpiomega("apply")

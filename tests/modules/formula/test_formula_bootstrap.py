@@ -49,9 +49,9 @@ def bootstrap(srv, person, tmp_path, monkeypatch):
         bundle = tmp_path / "bundle"
         person.git("bundle", "create", "-q", str(bundle), "main")
         commit = person.git("rev-parse", "HEAD")
-        site = (person.clone / "pillar/site.sls").read_text()
+        shutil.copy(person.clone / "pillar/site.sls", srv / "pillar")
         brought = {} if "remote" in arguments else {"commit": commit, "bundle": str(bundle)}
-        made = step.InstallFormula(**{"branch": "main", "site": site, **brought, **arguments}).on(Board())
+        made = step.InstallFormula(**{"branch": "main", **brought, **arguments}).on(Board())
         if made.check():
             made.apply()
         assert not made.check()

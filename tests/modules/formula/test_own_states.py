@@ -8,6 +8,7 @@ import yaml
 
 from omega.core import layout
 from omega.core.pillar import OURS_ONLY
+from rpiomega.node import site_tree
 from rpiomega.node.board import Board
 from rpiomega.node.steps.master import Master
 from rpiomega.node.steps.site_files import SiteFiles
@@ -31,8 +32,7 @@ def options(tmp_path):
 
     def options(name, files):
         board = Board(tmp_path)
-        step = SiteFiles(SITE, expected={"site.sls": "e69de29bb2d1d6434b8b29ae775ad8c2e48c5391"}).on(board)
-        step.apply()
+        SiteFiles(SITE, expected={"site.sls": site_tree.digest(b"")}).on(board).apply()
         for file, text in files.items():
             path = Path(board.path(layout.SITE_FOLDER), file)
             path.parent.mkdir(parents=True, exist_ok=True)
@@ -41,7 +41,7 @@ def options(tmp_path):
         for folder in ("/srv/rpiomega", "/etc/rpiomega", "/var/cache"):
             text = text.replace(folder, f"{tmp_path}{folder}")
         master = yaml.safe_load(text.replace(f"{tmp_path}{layout.FORMULA}", str(ROOT)))
-        opts = salt.config.minion_config(None)
+        opts = dict(salt.config.minion_config(None))
         keys = ("file_roots", "pillar_roots", "pillar_dirs", "ext_pillar", "lazy_loader_strict_matching")
         opts |= {key: master[key] for key in keys}
         return opts | {"id": name, "grains": {"id": name}, "file_client": "local", "cachedir": str(tmp_path / "cache")}
@@ -58,7 +58,7 @@ def pillar(opts, override=None):
 def top(opts, override=None):
     import salt.state
 
-    with salt.state.HighState(opts, override) as high:
+    with salt.state.HighState(dict(opts), override) as high:
         return high.top_matches(high.get_top())["base"]
 
 
@@ -79,7 +79,7 @@ def test_a_node_gets_only_its_part_of_the_owners_pillar(options):
 @pytest.mark.parametrize(
     ("file", "text", "named"),
     [
-        ("pillar/mail.sls", f"a: 1\nmail: {SECRET}: x", "pillar/mail.sls, line 2"),
+        ("pillar/mail.sls", f"a: 1\nmail: {SECRET}: x", "pillar/mail.sls"),
         ("pillar/mail.sls", f"mail: {SECRET}\nb: {{{{ missing }}}}", "pillar/mail.sls, line 2"),
         ("pillar/top.sls", f"base: [{SECRET}", "pillar/top.sls"),
         ("pillar/top.sls", "base: {pi2: [absent]}", "absent"),

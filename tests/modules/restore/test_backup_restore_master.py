@@ -248,7 +248,11 @@ def test_a_new_checkout_gets_the_site_file_and_the_files_that_it_names(lost, tmp
     (pillar / "site-files").mkdir()
     (pillar / "site-files/sources.ca_bundle").write_text("certificates")
     (pillar / "site.sls").write_text(json.dumps(site))
+    own_states = pillar.with_name("site") / "salt"
+    own_states.mkdir(parents=True)
+    (own_states / "top.sls").write_text("of the owner")
     lost.save()
+    shutil.rmtree(own_states.parent)
     (pillar / "site.sls").write_text(lost.site)
     shutil.rmtree(pillar / "site-files")
     site_file = tmp_path / "site.sls"
@@ -258,6 +262,7 @@ def test_a_new_checkout_gets_the_site_file_and_the_files_that_it_names(lost, tmp
     assert restored.backup.bucket == lost.kit["bucket"]
     assert (tmp_path / restored.consul.archive).read_text() == FILES["srv/rpiomega/served/consul.tar"]
     assert (tmp_path / "certs/ca.pem").read_text() == "certificates"
+    assert (tmp_path / "salt/top.sls").read_text() == "of the owner"
     assert (restored.users.identity, (tmp_path / restored.users.known_hosts).parent.is_dir()) == ("", True)
     assert not os.path.exists("/lost"), "a backup names no place outside the site file's folder"
     (tmp_path / "certs/ca.pem").unlink()  # as in a checkout that has the site file, but not its files

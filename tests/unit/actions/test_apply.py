@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import pytest
 import yaml
 from click.testing import CliRunner
-from fake_node import FakeNode
+from fake_node import FakeNode, has_sent
 from public_keys import public_key
 
 from omega.apps.records.record_store import StackRecord
@@ -47,12 +47,13 @@ def state(name, result=True, comment="", **fields):
 
 
 class Cluster:
-    """Three bootstrapped nodes. `served`: the master's site file."""
+    """Three bootstrapped nodes. `served`: the master's site file; `is_seen`: this workstation has sent it."""
 
     def __init__(self, folder, monkeypatch):
         self.folder, self.site_file, self.served = folder, folder / "site.sls", site_text()
         self.has_swarm, self.version = False, ""
         self.secrets = []
+        self.is_seen = True
         self.edit()
         answers = {
             read_membership: self._membership,
@@ -71,6 +72,8 @@ class Cluster:
 
     def _membership(self, node, _step):
         name = node.remote.name
+        if name == "pi1" and self.is_seen:
+            has_sent(self.site_file, self.served)
         served = self.served if name == "pi1" else ""
         facts = {"swarm": self.has_swarm, "site": served, "accepted": list(NODES), "formula_version": self.version}
         return Membership([name], name, "home", secrets=self.secrets, **facts)
@@ -102,6 +105,21 @@ def test_the_master_gets_the_edit_before_the_named_nodes_apply_it(cluster):
     assert list(cluster.apply("pi2")) == ["pi2"]
     site, master, (function, _) = cluster.node.sent[-3:]
     assert (site.site, master.managers, function) == (cluster.site_file.read_text(), ["pi1"], "state.apply")
+
+
+@pytest.mark.parametrize("command", ["apply", "up", "bootstrap", "rebuild --yes", "upgrade"])
+def test_no_command_erases_an_edit_on_the_master(cluster, monkeypatch, command):
+    monkeypatch.setattr("rpiomega.actions.rebuild.Rebuild.check", lambda _: None)
+    monkeypatch.setattr("rpiomega.remote.sudo.offer_passwordless_on_nodes", lambda *_: None)
+    cluster.is_seen = False
+    cluster.served = site_text(packages={"extra": ["cowsay"]})
+    result = CliRunner().invoke(
+        cli.main, [*command.split(), f"--site={cluster.site_file}", f"--log-dir={cluster.folder}"]
+    )
+    assert result.exit_code == 1
+    assert "cowsay" in result.stderr, result.output
+    assert all(cluster.node.dry_runs)
+    assert not cluster.calls()
 
 
 @pytest.mark.parametrize("has_swarm", [False, True])

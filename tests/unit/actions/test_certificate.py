@@ -20,6 +20,7 @@ from rpiomega.health.status.gather import gather
 from rpiomega.node.steps.certificate import await_certificate, read_certificate, request_certificate
 from rpiomega.node.steps.cluster import ClusterStatus, read_cluster_status
 from rpiomega.node.steps.formula import InstallFormula
+from rpiomega.node.steps.site_files import SiteFiles
 from rpiomega.provision import upload
 from rpiomega.site import load
 from rpiomega.site.dns_providers import parse_credentials
@@ -52,7 +53,7 @@ def test_answers_become_the_site_file_and_the_token_goes_only_to_the_master(clus
     assert request.credentials == {"PORKBUN_API_KEY": "pk1_s3cret", "PORKBUN_SECRET_API_KEY": "sk1_s3cret"}
     ingress = load(cluster.site_file).ingress
     assert (ingress.domain, ingress.acme.provider) == ("example.org", "porkbun")
-    assert cluster.steps(InstallFormula)[0].site == cluster.site_file.read_text()
+    assert cluster.steps(SiteFiles)[0].site == cluster.site_file.read_text()
     assert cluster.calls()
     written = "".join(path.read_text() for path in cluster.folder.iterdir() if path.is_file())
     assert "s3cret" not in result.output + written
@@ -73,7 +74,7 @@ def test_the_highstate_runs_only_if_more_than_the_certificate_is_new(cluster, mo
     if news == "edit":
         cluster.edit(ingress={"address": ADDRESS}, swarm={"spec": {"task_history": 3}})
     if news == "formula":
-        monkeypatch.setattr(upload, "formula_step", lambda *_: InstallFormula("main", "", commit="d" * 40))
+        monkeypatch.setattr(upload, "formula_step", lambda *_: InstallFormula("main", commit="d" * 40))
     assert run(cluster, *OPTIONS, "--token-file", "-", stdin="token\n").exit_code == 0
     assert [bool(call.get("mods")) for call in cluster.calls()] == [not news]
 

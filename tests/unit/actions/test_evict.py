@@ -8,7 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 from click.testing import CliRunner
-from fake_node import FakeNode
+from fake_node import FakeNode, has_sent
 
 from omega.apps.node.replicas import PoolState, ReplicaState
 from omega.consul import discovery
@@ -24,11 +24,11 @@ from rpiomega.cloud.driver import CloudError, Instance
 from rpiomega.commands import cli
 from rpiomega.errors import CallError
 from rpiomega.node.steps.eviction import BlockNode, WriteEviction, read_eviction
-from rpiomega.node.steps.formula import SiteFile
 from rpiomega.node.steps.keys import DeleteKey, RotateSessionKey
 from rpiomega.node.steps.master_restore import MasterFile
 from rpiomega.node.steps.membership import Membership, read_membership
 from rpiomega.node.steps.services import is_swarm_manager
+from rpiomega.node.steps.site_files import SiteFiles
 from rpiomega.remote import reach
 from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import SshError
@@ -86,9 +86,14 @@ def cluster(tmp_path, monkeypatch):
 
     for key in fake.results:
         fake.answers[key] = lambda _node, _request, key=key: fake.changes.append(key) or fake.results[key]
+
+    def membership(*_):
+        has_sent(tmp_path / "site.sls", fake.served)
+        return Membership(["m"], site=fake.served, accepted=["m", "w"])
+
     fake.answers |= {
-        read_membership: lambda *_: Membership(["m"], site=fake.served, accepted=["m", "w"]),
-        SiteFile: lambda _, step: setattr(fake, "served", step.site),
+        read_membership: membership,
+        SiteFiles: lambda _, step: setattr(fake, "served", step.site),
         BlockNode: None,
         read_eviction: lambda *_: fake.record,
         WriteEviction: lambda _, step: setattr(fake, "record", step.from_json(step.to_json()).record),

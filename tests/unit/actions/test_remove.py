@@ -9,10 +9,10 @@ from fake_node import FakeNode
 from rpiomega.actions.remove import NodeRemovalFacts, RemovalRequest, check_removal
 from rpiomega.commands import cli
 from rpiomega.errors import CallError, Refused
-from rpiomega.node.steps.formula import SiteFile
 from rpiomega.node.steps.keys import DeleteKey, read_minion_keys, wait_for_minions
 from rpiomega.node.steps.membership import Membership, read_membership
 from rpiomega.node.steps.services import is_swarm_manager
+from rpiomega.node.steps.site_files import SiteFiles
 from rpiomega.remote import reach
 
 SITE = """\
@@ -101,7 +101,7 @@ def cluster(tmp_path, monkeypatch):
     ).install(monkeypatch)
     fake.changes, fake.marks = [], {"192.168.1.10": "m", "192.168.1.11": "w", "192.168.1.12": "old"}
     results = {
-        SiteFile: None,
+        SiteFiles: None,
         "state.single": {"state": {"result": True, "comment": "left"}},
         "state.apply": {"state": {"result": True}},
         "rpiomega.leave_consul": "left",
@@ -131,7 +131,7 @@ def test_the_node_leaves_before_its_credentials_are_revoked(cluster, site_file):
     done = call(site_file, "old", "--yes")
     assert done.exit_code == 0, done.output
     assert cluster.changes[:-3] == [
-        ("m", SiteFile),
+        ("m", SiteFiles),
         ("old", "state.single"),
         ("old", "rpiomega.leave_consul"),
         ("old", "rpiomega.leave_clock"),
@@ -155,7 +155,7 @@ def test_a_dead_node_is_not_contacted(cluster, site_file):
     del cluster.marks["192.168.1.12"]
     assert call(site_file, "old", "--yes", "--force-dead").exit_code == 0
     firewalls = ["state.apply", "state.apply"]
-    assert [key for _, key in cluster.changes] == [SiteFile, "swarm.drop", "rpiomega.forget", *firewalls, DeleteKey]
+    assert [key for _, key in cluster.changes] == [SiteFiles, "swarm.drop", "rpiomega.forget", *firewalls, DeleteKey]
     assert ("swarm.drop", {"node": "old", "dead": True}) in cluster.sent
 
 
@@ -171,7 +171,7 @@ def test_rejected_arguments_are_not_reported_as_success(cluster, site_file, func
 @pytest.mark.parametrize("states", [["Passed invalid arguments"], {}, {"state": {"result": False, "comment": "no"}}])
 def test_a_node_that_did_not_leave_the_swarm_stays_in_consul(cluster, site_file, states):
     cluster.answers["state.single"] = states
-    assert (call(site_file, "old", "--yes").exit_code, cluster.changes) == (1, [("m", SiteFile)])
+    assert (call(site_file, "old", "--yes").exit_code, cluster.changes) == (1, [("m", SiteFiles)])
 
 
 def test_a_dry_run_changes_nothing(cluster, site_file):

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 import yaml
-from fake_node import FakeNode
+from fake_node import FakeNode, has_sent
 from simulated_apps import APP, record_of, version_of
 
 from omega.apps.node import release
@@ -56,6 +56,7 @@ class Home:
         self.site_file = folder / "site.sls"
         self.site_file.write_text(site_text(NEW))
         self.served = site_text(OLD)
+        has_sent(self.site_file, self.served)
         self.is_marked = False
         self.record = shop()
         self.installed = self.record.version

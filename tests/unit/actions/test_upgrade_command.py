@@ -8,7 +8,8 @@ from rpiomega.actions import upgrade
 from rpiomega.actions.upgrade import PlannedStep, format_plan
 from rpiomega.commands.cli import main
 from rpiomega.errors import CallError
-from rpiomega.node.steps.formula import SiteFile
+from rpiomega.node.steps.membership import Membership
+from rpiomega.node.steps.site_files import SiteFiles
 from rpiomega.remote.node import Node, Outcome
 from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import SshError
@@ -35,7 +36,7 @@ def invoke(tmp_path):
 def master(monkeypatch):
     """The master, whose connection is named "first boot" until it is rebooted."""
     monkeypatch.setattr(Session, "node", lambda *_: Node("first boot"))
-    monkeypatch.setattr(upgrade.preflight, "check_master", lambda *_: None)
+    monkeypatch.setattr(upgrade.preflight, "check_master", lambda *_: Membership([], site=SITE))
     monkeypatch.setattr(upgrade, "reboot", lambda *_: "second boot")
     return FakeNode().install(monkeypatch)
 
@@ -59,7 +60,7 @@ def test_the_master_is_rebooted_and_the_upgrade_resumed(invoke, master):
     assert done.exit_code == 0, done.output
     assert done.stdout.index("first boot") < done.stdout.index("reboot pi1") < done.stdout.index("second boot")
     site_file, first, second = master.sent
-    assert (site_file, master.dry_runs) == (SiteFile(SITE), [False])
+    assert (site_file.site, master.dry_runs) == (SITE, [False])
     assert first == second
     assert first[1].items() >= {"components": "docker", "skip": "pi3", "backup": False, "reboot": True}.items()
     assert not master.options[0]["detach"], "a disconnect must stop the upgrade"
@@ -79,7 +80,7 @@ def test_an_interrupted_upgrade_is_not_a_success(invoke, master):
 
 @pytest.mark.parametrize("problems", [[], [{"kind": "disk_space", "message": "pi2 is full", "hint": "df -h"}]])
 def test_a_dry_run_plans_with_the_local_site_file_and_fails_on_a_problem(invoke, master, problems):
-    master.answers[SiteFile] = Outcome("would change", ["+docker"], "", None)
+    master.answers[SiteFiles] = Outcome("would change", ["+docker"], "", None)
     master.answers["upgrade.run"] = result("planned", [step("install pi2")], problems)
     done = invoke("--dry-run")
     assert done.exit_code == len(problems)

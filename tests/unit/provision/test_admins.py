@@ -140,6 +140,7 @@ def serve(master, text):
         layout.MASTER_CONFIG: "",
         layout.SITE_FILE: text,
         f"{SITE_FILES}/sources.ca_bundle": "CA",
+        f"{layout.SITE_FOLDER}/pillar/mail.sls": "mail: secret",
     }.items():
         file = master.folder / f"root{path}"
         file.parent.mkdir(parents=True, exist_ok=True)
@@ -175,6 +176,7 @@ def test_a_fetched_site_works_and_has_no_path_that_the_master_chose(master, fetc
         session.master()
         assert (site_file.parent / session.site.sources.ca_bundle).read_text() == "CA"
     assert secret.read_text() == "private"
+    assert (site_file.parent / "pillar/mail.sls").read_text() == "mail: secret"
     text = site_file.read_text()
     assert text.startswith("# A comment.")
     assert document.same_settings(text, served)

@@ -13,6 +13,7 @@ from rpiomega.node.steps.cmdline import Cmdline
 from rpiomega.node.steps.inventory import Inventory, SaltKind, ServedFile, read_inventory
 from rpiomega.node.steps.machineid import Identity, read_identity
 from rpiomega.node.steps.master import Master
+from rpiomega.node.steps.membership import Membership
 from rpiomega.node.steps.minion import Minion
 from rpiomega.node.steps.network import ConfigureNetwork, NetworkResult
 from rpiomega.node.steps.salt import InstallSalt
@@ -24,7 +25,7 @@ from rpiomega.remote import reach
 from rpiomega.remote.node import Outcome
 from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import SshError
-from rpiomega.site import load, locks
+from rpiomega.site import load, locks, seen
 
 ROOT = Path(__file__).resolve().parents[3]
 SITE = ROOT / "examples/site-seven-mixed.sls"
@@ -84,6 +85,7 @@ def sent(monkeypatch):
     monkeypatch.setattr(static_address.known_hosts, "add_address", lambda remote, address: None)
     monkeypatch.setattr(prepare.known_hosts, "add_name", lambda remote, name: None)
     monkeypatch.setattr(prepare.known_hosts, "fingerprints", lambda remote: set())
+    monkeypatch.setattr(seen, "remember", lambda *_: None)  # the site is one of the examples
     here = SimpleNamespace(commit="c" * 40, dirty=False, bundle=lambda folder, branch: folder / "bundle")
     monkeypatch.setattr(formula, "find", lambda: here)
     return SimpleNamespace(steps=node.sent, salt=salt, answers=node.answers)
@@ -94,15 +96,16 @@ def test_the_steps_of_a_master_and_of_another_node(sent, kind, monkeypatch, tmp_
     site, remote = load(SITE), Remote()
     sent.salt.update(kind=kind, platform="arm64" if kind == "pip" else "")
     run = Bootstrap(session(site, SimpleNamespace(stop=threading.Event())), cache=CACHE)
+    run.preflight.memberships[site.master.name] = Membership([])
     monkeypatch.setattr(run.preflight, "passed", lambda name: remote)
     monkeypatch.setattr(upload, "served_files", lambda _: {tmp_path / "consul.tar": ServedFile("consul.tar", "sum", 1)})
     run._steps(Row(site.master.name), site.master)
     names = [step.step_name for step in sent.steps]
     assert names[0] == "hostname"
-    assert names[-4:] == ["salt", "formula", "master", "minion"]
+    assert names[-5:] == ["salt", "formula", "site", "master", "minion"]
     (placed,) = [step for step in sent.steps if step.step_name == "formula"]
     assert placed.files == [ServedFile("consul.tar", "sum", 1, f"{INCOMING}/consul.tar")]
-    built = [f"{SALT_INCOMING}/{sent.steps[-4].key}.tar.gz"] if kind == "pip" else []
+    built = [f"{SALT_INCOMING}/{sent.steps[-5].key}.tar.gz"] if kind == "pip" else []
     assert (placed.commit, remote.files) == ("c" * 40, [*built, f"{INCOMING}/consul.tar", placed.bundle])
 
     sent.steps.clear()
@@ -122,6 +125,7 @@ def test_the_steps_of_a_master_and_of_another_node(sent, kind, monkeypatch, tmp_
 def test_other_nodes_get_the_master_key_before_the_master_starts_its_own_minion(sent, monkeypatch):
     site = load(SITE)
     run = Bootstrap(session(site, SimpleNamespace(stop=threading.Event())), cache=CACHE)
+    run.preflight.memberships[site.master.name] = Membership([])
     monkeypatch.setattr(run.preflight, "passed", lambda name: Remote())
     monkeypatch.setattr(upload, "served_files", lambda _: {})
     sent.answers[Minion] = lambda *_: run.master_fingerprint.result(timeout=0)
@@ -133,6 +137,7 @@ def test_other_nodes_get_the_master_key_before_the_master_starts_its_own_minion(
 def test_a_reboot_is_reported_as_needed_or_as_done(sent, monkeypatch, rebooting, note):
     site = load(SITE)
     run = Bootstrap(session(site, SimpleNamespace(stop=threading.Event())), Options(reboot=rebooting), CACHE)
+    run.preflight.memberships[site.master.name] = Membership([])
     monkeypatch.setattr(run.preflight, "passed", lambda name: Remote())
     monkeypatch.setattr("rpiomega.provision.bootstrap.reboot", lambda remote, *_: remote)
     sent.answers[Cmdline] = Outcome("changed", [], "to test", None)

@@ -17,6 +17,7 @@ from rpiomega.node.steps.formula import InstallFormula
 from rpiomega.node.steps.inventory import Inventory, SaltKind, read_inventory
 from rpiomega.node.steps.machineid import Identity, read_identity
 from rpiomega.node.steps.master import Master
+from rpiomega.node.steps.membership import Membership
 from rpiomega.node.steps.minion import Minion
 from rpiomega.node.steps.salt import InstallSalt
 from rpiomega.provision import upload
@@ -67,7 +68,7 @@ def bootstrap(tmp_path, monkeypatch):
     """Return a function that bootstraps blank boards, and returns node -> the builder of its Salt, or its error."""
     monkeypatch.setenv("RPIOMEGA_CACHE", str(tmp_path / "cache"))
     monkeypatch.setattr(known_hosts, "add_name", lambda remote, name: None)
-    monkeypatch.setattr(upload, "formula_step", lambda *_: InstallFormula("main", ""))
+    monkeypatch.setattr(upload, "formula_step", lambda *_: InstallFormula("main"))
     answers = {
         read_identity: Identity("a" * 32, {"ed25519": "key"}, swarm=False),
         read_inventory: lambda node, _: Inventory(SaltKind("pip", node.remote.platform, ""), [], "", ""),
@@ -84,6 +85,7 @@ def bootstrap(tmp_path, monkeypatch):
         session.pool = SimpleNamespace(stop=threading.Event())
         boards = {name: Board(name, (platforms or {}).get(name, ARM64)) for name in names}
         run = Bootstrap(session)
+        run.preflight.memberships["master"] = Membership([])
         monkeypatch.setattr(run, "_prepare", lambda *_: "")
         monkeypatch.setattr(run, "_wait_for_master", lambda row: "aa:bb")
         all_started = threading.Barrier(len(names) if jobs >= len(names) else 1, timeout=60)

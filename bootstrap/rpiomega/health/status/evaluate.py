@@ -224,7 +224,7 @@ def _not_applied(cluster: ClusterView) -> Iterator[Finding]:
 def _site_file(cluster: ClusterView) -> Iterator[Finding]:
     if cluster.site_file_differs:
         message = "the master's site file differs from yours; the states use the master's"
-        hint = f"if yours is the newer one: {apply_hint()}; otherwise: `rpiomega help admins update-your-copy`"
+        hint = f"if yours is the newer one: {apply_hint()}; otherwise: `rpiomega site fetch`"
         yield Finding(cluster.site.master.name, "site-file", "warning", message, hint)
 
 
