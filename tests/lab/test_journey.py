@@ -119,13 +119,11 @@ HARMFUL_RELEASE = """
 printf '#!/bin/sh\\necho converted > /mosquitto/data/mosquitto.db\\nexit 1\\n' > $out/usr/sbin/mosquitto
 chmod +x $out/usr/sbin/mosquitto
 """
-# A stack with data, which names its node (VICTIM), and is restored by other code than an app.
 OWN_FILES = {
     "salt/top.sls": "base: {'*': [greeting]}\n",
-    "salt/greeting.sls": "/etc/greeting: {file.managed: [contents_pillar: greeting]}\n",
-    "pillar/top.sls": "base: {'*': [greeting]}\n",
-    "pillar/greeting.sls": "greeting: hello\n",
+    "salt/greeting.sls": "/etc/greeting: {file.managed: [contents: hello]}\n",
 }
+# A stack with data, which names its node (VICTIM), and is restored by other code than an app.
 PINNED = """\
 services:
   store:
@@ -258,10 +256,10 @@ def test_an_edit_enables_backups_and_alerts(cluster):
     assert "next: rpiomega backup init" in cluster.rpiomega("up").stderr
     cluster.must("backup", "init", *cluster.admin_key)
 
-    cluster.on(MASTER, "echo 'greeting: edited-on-the-master' > /srv/rpiomega/site/pillar/greeting.sls")
+    edited = "/etc/greeting: {file.managed: [contents: edited-on-the-master]}"
+    cluster.on(MASTER, f"echo '{edited}' > /srv/rpiomega/site/salt/greeting.sls")
     refused = cluster.rpiomega("apply")
-    assert refused.returncode and "pillar/greeting.sls" in refused.stderr, refused.stdout + refused.stderr
-    assert "edited-on-the-master" not in refused.stdout + refused.stderr
+    assert refused.returncode and f"+{edited}" in refused.stderr, refused.stdout + refused.stderr
     cluster.must("site", "fetch")
     assert TOPIC not in cluster.must("apply")
     greetings = remote.run_everywhere(cluster.lab, "cat /etc/greeting")

@@ -71,8 +71,8 @@ class SiteSync:
             self._session.warn(*self._differences(master, shown))
         more = f" and {len(names) - len(shown)} more" if names != shown else ""
         cause = f"the master has changes that this copy of the site has not seen: {', '.join(shown)}{more}"
-        option = self._session.site_option
-        hint = f"`rpiomega site fetch{option}` takes them; `rpiomega apply --overwrite{option}` discards them"
+        fetch = f"rpiomega site fetch{self._session.site_option}"
+        hint = f"`{fetch}` takes them; --overwrite discards them (for apply, up, bootstrap and remove)"
         raise Refused("unseen_changes", cause, f"{hint}; see `rpiomega help salt changes-on-the-master`")
 
     @contextlib.contextmanager

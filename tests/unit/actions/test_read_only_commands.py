@@ -34,7 +34,7 @@ PROGRAM = "from rpiomega.commands import cli; cli.main()"
 # Skips the steps before the call of upgrade.run, so that the call is what hangs.
 UPGRADE_PROGRAM = f"""
 from rpiomega.actions.upgrade import ClusterUpgrade, preflight
-preflight.check_master = lambda *_: None
+preflight.check_master = lambda *_: preflight.Membership([])
 ClusterUpgrade._send_site_file = lambda self: False
 {PROGRAM}
 """

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 import yaml
 from click.testing import CliRunner
-from fake_node import FakeNode
+from fake_node import FakeNode, has_sent
 from public_keys import public_key
 
 from rpiomega.actions import apply, cloud
@@ -231,6 +231,7 @@ def test_an_instance_counts_as_ended_only_if_the_provider_says_so(world):
 @pytest.mark.parametrize("instances", [[RUNNING], []])
 def test_a_node_whose_entry_was_deleted_needs_cloud_down_and_not_remove(world, instances):
     served = world.site_file.read_text()
+    has_sent(world.site_file, served)
     world.site_file.write_text(yaml.safe_dump({"rpiomega": {"cluster": "home", "nodes": {"m": NODES["m"]}}}))
     world.node.answers[read_membership] = Membership(["m"], site=served, accepted=["m", "c1"])
     world.instances, world.is_member = list(instances), True
