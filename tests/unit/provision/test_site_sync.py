@@ -11,7 +11,9 @@ import pytest
 from fake_node import FakeNode
 
 from omega.core import layout
+from omega.core.pillar import OURS_ONLY
 from rpiomega.actions import fetch_site, master_archive, states
+from rpiomega.actions.recovery import Recovery
 from rpiomega.backup.archive import content, live
 from rpiomega.errors import BadInput, NodeError, Refused
 from rpiomega.node import formula_tree
@@ -200,10 +202,11 @@ def test_a_fresh_clone_may_update_a_submodule_but_not_remove_it_by_omission(mast
 
 def test_a_change_that_was_undone_on_the_master_is_not_sent_again(master, home):
     commit(home, {})
-    commit(home, {"salt/top.sls": "second"})
+    write(home, {"salt/top.sls": "second"})
     master.send(home)
     master.edit({"salt/top.sls": FILES["salt/top.sls"]})
     assert master.refuses(home)
+    commit(home, {})
     commit(home, {"salt/top.sls": "third"})
     assert master.refuses(home)
 
@@ -268,6 +271,18 @@ def test_a_restore_keeps_own_files_and_deletions_and_loses_no_saved_edit(master,
     board = FakeNode({MasterRestore: MasterRestoreResult([], [], [], [])})
     live.write(board, archive.files)
     assert not [item for item in board.sent[0].files if item.path.startswith(layout.SITE_FOLDER)]
+
+
+def test_a_broken_state_of_the_owner_is_reported_after_a_restore_and_does_not_stop_it(home, monkeypatch):
+    def apply(_node, arguments):
+        return {"docker": {"result": True}} if arguments.get("pillar") == OURS_ONLY else ["Rendering SLS failed"]
+
+    monkeypatch.setattr(Session, "node", lambda *_: FakeNode({"state.apply": apply}))
+    recovery = Recovery(Session(home / "site.sls", log_dir=home), "")
+    recovery.apply(SimpleNamespace(name="pi1"))
+    (phase,) = recovery.apply_owners_states(["pi1"])
+    phase.run()
+    assert len(recovery.lost) == 1
 
 
 @pytest.mark.parametrize(
