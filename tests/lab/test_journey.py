@@ -119,6 +119,10 @@ HARMFUL_RELEASE = """
 printf '#!/bin/sh\\necho converted > /mosquitto/data/mosquitto.db\\nexit 1\\n' > $out/usr/sbin/mosquitto
 chmod +x $out/usr/sbin/mosquitto
 """
+OWN_FILES = {
+    "salt/top.sls": "base: {'*': [greeting]}\n",
+    "salt/greeting.sls": "/etc/greeting: {file.managed: [contents: hello]}\n",
+}
 # A stack with data, which names its node (VICTIM), and is restored by other code than an app.
 PINNED = """\
 services:
@@ -246,9 +250,20 @@ def test_an_edit_enables_backups_and_alerts(cluster):
     usb_disk.attach(cluster.lab, MONITOR)
     cluster.edit_site(backup={"disk": usb_disk.MOUNT_POINT, "node": MONITOR, "bucket": BUCKET})
     cluster.edit_site(monitoring={"alerts": {"ntfy": "ntfy-url"}}, updates={"min_age": 0})
+    for name, text in OWN_FILES.items():
+        (cluster.lab.folder / name).parent.mkdir(exist_ok=True)
+        (cluster.lab.folder / name).write_text(text)
     assert "next: rpiomega backup init" in cluster.rpiomega("up").stderr
     cluster.must("backup", "init", *cluster.admin_key)
+
+    edited = "/etc/greeting: {file.managed: [contents: edited-on-the-master]}"
+    cluster.on(MASTER, f"echo '{edited}' > /srv/rpiomega/site/salt/greeting.sls")
+    refused = cluster.rpiomega("apply")
+    assert refused.returncode and f"+{edited}" in refused.stderr, refused.stdout + refused.stderr
+    cluster.must("site", "fetch")
     assert TOPIC not in cluster.must("apply")
+    greetings = remote.run_everywhere(cluster.lab, "cat /etc/greeting")
+    assert greetings == dict.fromkeys(cluster.names, "edited-on-the-master")
     cluster.must("alerts", "test")
     assert [message["title"] for message in phone.take_messages(1)] == ["Test alert"]
 
@@ -270,6 +285,8 @@ def test_a_second_admin_fetches_the_site(cluster, tmp_path):
 
     login = f"--from={lab.node_address(MASTER)}", f"--identity={lab.folder}/second_admin"
     as_second_admin("site", "add", "home", *login, f"--ssh-config={first_login}")
+    for name in OWN_FILES:
+        assert (tmp_path / "home" / name).read_text() == (lab.folder / name).read_text()
     for node in cluster.names:
         keys = as_second_admin("ssh", f"--ssh-config={only_known_hosts}", node, "--", "cat .ssh/authorized_keys")
         assert keys.splitlines() == sites.load(tmp_path / "home/site.sls").users.authorized_keys
