@@ -130,6 +130,7 @@ def test_a_change_on_the_master_is_refused_until_it_is_fetched(master, home, mon
 
     monkeypatch.setattr(Session, "master", lambda _: master.node)
     monkeypatch.setattr(fetch_site.preflight, "membership", lambda _: master.membership())
+    monkeypatch.setattr(fetch_site, "fetch_apps", lambda _session, _master, text, _is_own: text)
     assert fetch_site.fetch_changes(Session(home / "site.sls"))
     assert master.sync(home).changed() == ["salt/web/init.sls"]
     master.send(home)
