@@ -9,6 +9,7 @@ app, see `move_replica`.
 from __future__ import annotations
 
 import contextlib
+import itertools
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -201,7 +202,7 @@ def _plan_return(cluster: Cluster, group: list[AppRecord], holder: str, source: 
     if cluster.placement.is_down(holder):
         plan.notes.append(f"what it has written on {holder} since stays there; `rpiomega status` names it later")
         plan.notes.append(f"if {holder} is only cut off, switch it off: it runs the app until it reaches a manager")
-    plan.follow_up = [*map(SaveNode, records), *_former_copies(cluster, group, source), *map(CheckUrls, records)]
+    plan.follow_up = [SaveNode(records), *_former_copies(cluster, group, source), *map(CheckUrls, records)]
     return plan
 
 
@@ -215,7 +216,7 @@ def _plan_completion(cluster: Cluster, group: list[AppRecord], node: str, timeou
         raise Refused("cannot_move", f"the data of {app} is missing on {node}", f"rpiomega restore app {app}")
     records = [_record_on(cluster, reconcile(cluster, node, record), node) for record in group]
     operations = [*(AssignNode(app, node) for app in apps), Stay(apps, node, timeout)]
-    return Plan(operations, [*map(SaveNode, records), *former, *map(CheckUrls, records)])
+    return Plan(operations, [SaveNode(records), *former, *map(CheckUrls, records)])
 
 
 def _completion_so_far(cluster: Cluster, group: list[AppRecord], holder: str) -> Iterator[Operation]:
@@ -225,7 +226,7 @@ def _completion_so_far(cluster: Cluster, group: list[AppRecord], holder: str) ->
             yield AssignNode(app, holder)
     for record in group:
         if record.node != holder:
-            yield SaveNode(_record_on(cluster, reconcile(cluster, holder, record), holder))
+            yield SaveNode([_record_on(cluster, reconcile(cluster, holder, record), holder)])
 
 
 def _record_on(cluster: Cluster, record: AppRecord, node: str) -> AppRecord:
@@ -372,7 +373,7 @@ def plan_move(group: Sequence[MoveFacts], timeout: float) -> Plan:
         if former := by_app[app].target.former:
             plan.operations.append(Retire(app, target, former))
     plan.operations += [*copies, stop, *arrivals, Reassign(apps, target, source), StartOnTarget(arrivals, stop)]
-    plan.follow_up += map(SaveNode, records.values())
+    plan.follow_up.append(SaveNode(list(records.values())))
     plan.follow_up += [Retire(app, source, by_app[app].source.former) for app in reversed(arriving)]
     plan.follow_up += map(CheckUrls, records.values())
     return plan
@@ -380,11 +381,12 @@ def plan_move(group: Sequence[MoveFacts], timeout: float) -> Plan:
 
 def _describe(group: Sequence[MoveFacts]) -> Iterator[str]:
     versions = [facts.record.version for facts in group]
-    for index, version in enumerate(versions):
-        for other in versions[index + 1 :]:
-            if tie := groups.tie(version, other):
-                yield f"note: {version.name} and {other.name} share {tie}, and move together"
-                break
+    named: set[str] = set()
+    for first, second in itertools.combinations(versions, 2):
+        tie = groups.tie(first, second)
+        if tie and not {first.name, second.name} <= named:
+            named |= {first.name, second.name}
+            yield f"note: {first.name} and {second.name} share {tie}, and move together"
     for facts in group:
         target = facts.target.name
         for path, state in facts.source.directories.items():
@@ -646,17 +648,18 @@ class Retire(Operation):
 
 @dataclass
 class SaveNode(Operation):
-    """Saves the record with the app's node, whose backups count from now on."""
+    """Saves the records with the apps' node, whose backups count from now on."""
 
-    record: AppRecord
+    records: list[AppRecord]
 
     def describe(self) -> list[str]:
         return []
 
     def run(self, cluster: Cluster) -> None:
-        cluster.save_record(self.record.version.name, self.record)
-        if self.record.node in cluster.site.backed_up:
-            cluster.say("its backups stay available; `restore cluster` knows the new node after: rpiomega backup now")
+        for record in self.records:
+            cluster.save_record(record.version.name, record)
+        if self.records[0].node in cluster.site.backed_up:
+            cluster.say("the backups stay available; `restore cluster` knows the new node after: rpiomega backup now")
 
 
 @dataclass

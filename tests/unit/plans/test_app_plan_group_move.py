@@ -220,7 +220,8 @@ def test_a_broker_and_its_client_move_together_and_a_stranger_stays():
 
 
 def test_the_owner_sees_the_whole_group_first():
-    plan = move_plan.prepare(deployed(), "client", "b", TIMEOUT)
+    plan = move_plan.prepare(deployed(app("viewer", PHOTOS)), "client", "b", TIMEOUT)
+    assert all(name in str(plan.notes[:2]) for name in (*APPS, "viewer"))
     assert plan.needs_confirmation
     assert all(naming.folder_of(name) in str(plan.notes) for name in APPS)
 
