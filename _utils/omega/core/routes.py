@@ -13,10 +13,15 @@ from typing import Any
 
 EXTENSION = "x-ingress"  # of a service: a route, or a list of routes
 HINT = f"write `{EXTENSION}: {{name: shop, port: 8000}}`"
+BASIC_AUTH = "basic_auth"  # of a route: its users, separated by commas
+# The hashes that Traefik checks: MD5, bcrypt and SHA-1, as `htpasswd` writes them.
+BASIC_AUTH_USER = re.compile(r"[^\s:,]+:(\$+(apr1|1|2[abxy])\$|\{SHA\})[\w$./+=]+", re.ASCII)
 # From salt/ingress: a servers transport, and the header of each response that a router has handled.
 SELF_SIGNED, ROUTED_HEADER = "rpiomega-self-signed@file", "X-Rpiomega-Routed"
 # Traefik's networks: for services that were created by hand, for the supervisors of apps, and one for each stack.
 NETWORK, APPS_NETWORK, STACK_NETWORK_PREFIX = "traefik-public", "rpiomega-apps", "rpiomega-route-"
+# The labels of our own containers. The owner's Traefik would by default create a route to each.
+HIDDEN_CONTAINER = {"traefik.enable": "false"}
 INGRESS_STACK = "rpiomega-ingress"  # `ingress.stack` in salt/rpiomega/defaults.yaml
 HTTP, HTTPS = "web", "websecure"  # the entry points for clients at home or on a VPN
 ENTRY_POINTS = {HTTP: HTTP, HTTPS: HTTPS, "http": HTTP, "https": HTTPS, "web-secure": HTTPS, "secure": HTTPS}
@@ -61,8 +66,8 @@ def entries(extension: Any) -> list[Any]:
 
 def problem(entry: Any) -> str:
     """Return what is wrong with one of `entries`, or ""."""
-    if not isinstance(entry, dict) or set(entry) - {"scheme", "tls", "public"} != {"name", "port"}:
-        return "needs the keys name and port, and allows only scheme, tls and public besides"
+    if not isinstance(entry, dict) or set(entry) - {"scheme", "tls", "public", BASIC_AUTH} != {"name", "port"}:
+        return "needs the keys name and port, and allows only scheme, tls, public and basic_auth besides"
     name = entry["name"]
     port = str(entry["port"])
     if not (isinstance(name, str) and re.fullmatch(_DNS_LABEL, name)):
@@ -72,6 +77,8 @@ def problem(entry: Any) -> str:
     for key in ("tls", "public"):
         if not isinstance(entry.get(key, False), bool):
             return f"needs true or false for {key}"
+    if BASIC_AUTH in entry and not all(map(BASIC_AUTH_USER.fullmatch, str(entry[BASIC_AUTH]).split(","))):
+        return f"needs USER:HASH for {BASIC_AUTH}, as `htpasswd -nB USER` prints it, with $$ for each $"
     return "" if entry.get("scheme", "http") in ("http", "https") else "needs the scheme http or https"
 
 
@@ -86,8 +93,15 @@ def extension_labels(service: str, extensions: list[Any], suffixes: list[str]) -
         labels[f"traefik.http.routers.{router}.service"] = router
         if extension.get("public"):
             labels[f"traefik.http.routers.{router}.entrypoints"] = PUBLIC_HTTPS
+        login = {}
+        if BASIC_AUTH in extension:
+            login["middlewares"] = router
+            middleware = f"traefik.http.middlewares.{router}.basicauth"
+            labels[f"{middleware}.users"] = extension[BASIC_AUTH].replace("$$", "$")  # a stack's file is still escaped
+            labels[f"{middleware}.removeheader"] = "true"  # an app with its own users would reject the password
+            labels[f"traefik.http.routers.{router}.middlewares"] = router
         if not extension.get("tls", True):
-            plain = {"rule": rule, "service": router, "entrypoints": HTTP, "priority": str(PLAIN_PRIORITY)}
+            plain = {"rule": rule, "service": router, "entrypoints": HTTP, "priority": str(PLAIN_PRIORITY), **login}
             if extension.get("public"):
                 plain["entrypoints"] = PUBLIC_HTTP
             labels.update({f"traefik.http.routers.{router}-plain.{key}": value for key, value in plain.items()})

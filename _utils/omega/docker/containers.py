@@ -8,6 +8,7 @@ import os
 from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Optional
 
+from omega.core import routes
 from omega.docker import engine
 
 if TYPE_CHECKING:
@@ -166,7 +167,7 @@ def _perform(
             if existing:
                 existing.stop(timeout=stop_timeout)
                 existing.remove(v=True)  # with its anonymous volumes
-            client.containers.run(name=name, detach=True, labels={LABEL: spec_hash}, **spec)
+            client.containers.run(name=name, detach=True, labels={LABEL: spec_hash, **routes.HIDDEN_CONTAINER}, **spec)
     except engine.EngineError as error:
         return str(error)
     return None

@@ -287,14 +287,14 @@ def _model(document: dict[str, Any], source: str) -> dict[str, Any]:
     if not model["services"]:
         raise BadInput("no service to deploy", "add one under `services`, or select one with --profile", subject=source)
     for service in model["services"].values():
-        _remove_inactive_dependencies(service, model["services"].keys())
+        remove_inactive_dependencies(service, model["services"].keys())
         for mount in service.get("volumes", []):
             if mount.get("source") in CLOCK_FILES:
                 mount["read_only"] = True
     return model
 
 
-def _remove_inactive_dependencies(service: dict[str, Any], active: Collection[str]) -> None:
+def remove_inactive_dependencies(service: dict[str, Any], active: Collection[str]) -> None:
     """Remove the references to services whose profile is off. Compose has accepted them, so they are not `required`."""
     if "depends_on" in service:
         service["depends_on"] = {name: entry for name, entry in service["depends_on"].items() if name in active}

@@ -13,6 +13,7 @@ from omega.apps.version import Forward
 from omega.core import routes
 from rpiomega.apps.compose import Project, all_labels
 
+LABELS_KEY = "x-ingress-labels"  # of a service; false leaves its labels to the owner's own Traefik
 _ROUTER = re.compile(r"traefik\.(http|tcp)\.routers\.([^.]+)\.(.+)", re.IGNORECASE)
 _SERVICE = re.compile(r"traefik\.(http|tcp)\.services\.([^.]+)\.(.+)", re.IGNORECASE)
 _PORT = "loadbalancer.server.port"
@@ -41,17 +42,24 @@ def problems(project: Project, taken: Mapping[str, str]) -> Iterator[str]:
 
 
 def traefik_labels(project: Project, name: str) -> dict[str, str]:
-    """Return the labels with which a service asks the ingress for a route; none if the project has its own Traefik."""
+    """Return the labels with which a service asks the ingress for a route; none if they are for another Traefik."""
     labels = all_labels(project.services[name])
     has_own = any(re.search(r"(^|/)traefik(:|@|$)", other.get("image", "")) for other in project.services.values())
-    if has_own or labels.get("traefik.enable", "true").lower() != "true":
+    is_foreign = has_own or project.services[name].get(LABELS_KEY) is False
+    if is_foreign or labels.get("traefik.enable", "true").lower() != "true":
         return {}
     return {key: value for key, value in labels.items() if key.startswith("traefik.")}
 
 
 def is_routed(project: Project, name: str) -> bool:
     """Return whether a service has a route."""
-    return routes.EXTENSION in project.services[name] or any(map(_ROUTER.fullmatch, traefik_labels(project, name)))
+    has_entries = bool(project.services[name].get(routes.EXTENSION))
+    return has_entries or any(map(_ROUTER.fullmatch, traefik_labels(project, name)))
+
+
+def may_get_name(service: dict[str, Any]) -> bool:
+    """Return whether `deploy` may give a name to a service. `x-ingress: []` declines one, such as to keep a login."""
+    return is_reachable(service) and service.get(routes.EXTENSION) != []
 
 
 def is_reachable(service: dict[str, Any]) -> bool:

@@ -221,7 +221,7 @@ def _known_port(facts: NameFacts, candidates: list[NameCandidate], displaced: li
 def _candidates(project: Project, facts: NameFacts) -> list[NameCandidate]:
     """Return the ports that the name could lead to, the likeliest first."""
     option = facts.option
-    services = {key: service for key, service in project.services.items() if ingress.is_reachable(service)}
+    services = {key: service for key, service in project.services.items() if ingress.may_get_name(service)}
     offered = _offered(services, facts)
     if option.port:
         candidates = [item for item in offered if item.published == option.port]

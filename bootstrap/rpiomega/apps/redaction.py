@@ -21,7 +21,7 @@ _HARMLESS_VALUE = re.compile(r"(?i)|true|false|yes|no|on|off|\d{1,5}|\w+://[\w.-
 # The keys of a service, volume or network whose values are free text.
 _FREE_TEXT = (
     *("command", "entrypoint", "healthcheck", "post_start", "pre_stop"),
-    *("labels", "annotations", "deploy", "logging", "driver_opts"),
+    *("labels", "annotations", "deploy", "logging", "driver_opts", "x-ingress"),
 )
 
 

@@ -11,7 +11,7 @@ import click
 from omega.core import rfc3339
 from omega.plans.rollback import RollbackRequest
 from omega.plans.update import UpdateOptions
-from rpiomega.actions.deploy import lifecycle, run
+from rpiomega.actions.deploy import lifecycle, proxy, run
 from rpiomega.actions.deploy.app import DeployRequest
 from rpiomega.apps import compose
 from rpiomega.commands import options
@@ -20,6 +20,21 @@ from rpiomega.remote.session import Session
 _no_backup = click.option("--no-backup", is_flag=True, help="Do not save the data first.")
 _new_data_path = click.option("--new-data-path", is_flag=True, help="Accept an image that keeps its data elsewhere.")
 _retry = click.option("--retry", is_flag=True, help="Also install images that you have rolled back.")
+
+
+def _check_proxy(_context: click.Context, _parameter: click.Parameter, value: str) -> str:
+    if value and not proxy.is_answer(value):
+        raise click.BadParameter(f"use an address such as 192.168.1.21, or {proxy.INGRESS}")
+    return value
+
+
+proxy_option = click.option(
+    "--proxy",
+    default="",
+    metavar="ADDRESS|ingress",
+    callback=_check_proxy,
+    help="Keep your own reverse proxy at this unused address, or let the ingress take its routes. Remembered.",
+)
 
 
 class _DeployCommand(options.SectionedCommand):
@@ -56,6 +71,7 @@ class _DeployCommand(options.SectionedCommand):
     metavar="ADDRESS|off",
     help="Publish the app's ports at this unused address of your network, which follows the app. Remembered.",
 )
+@proxy_option
 @click.option(
     "--update",
     type=click.Choice(compose.UPDATE_MODES),

@@ -99,6 +99,7 @@ class AppRecord(CommonRecord):
 
     :param node: its node. A replicated app may have left it: its node label counts
     :param auto_update: the master updates this app by itself; see `omega.master.unattended`
+    :param replaces_proxy: the ingress has the routes of the project's own proxy: `deploy --proxy ingress`
     :param update_key: the project's `x-update`. `deploy --update` holds until that changes
     """
 
@@ -107,6 +108,7 @@ class AppRecord(CommonRecord):
     routes: AppRoutes = field(default_factory=AppRoutes)
     auto_update: bool = False
     update_key: str = ""
+    replaces_proxy: bool = False
 
     @property
     def home(self) -> str:

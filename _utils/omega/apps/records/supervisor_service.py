@@ -6,6 +6,7 @@ from typing import Any
 
 from omega.apps import naming
 from omega.apps.records.record_store import AppRecord
+from omega.core import routes
 from omega.core.dockerd import STACK_NAME
 from omega.core.service_data import HERE
 
@@ -66,7 +67,7 @@ def _container(record: AppRecord, labels: dict[str, str]) -> dict[str, Any]:
         "Image": naming.SUPERVISOR_IMAGE,
         "Command": ["/bin/sh", "/usr/local/lib/rpiomega/supervisor.sh", version.name],
         "Env": [f"FORWARDS={naming.digest(targets)}"],  # a change replaces the task
-        "Labels": dict(labels),
+        "Labels": {**labels, **routes.HIDDEN_CONTAINER},
         "Mounts": [
             {"Type": "bind", "Source": "/", "Target": "/host", "BindOptions": {"Propagation": "rslave"}},
             {"Type": "bind", "Source": naming.folder_of(version.name), "Target": "/data"},

@@ -83,6 +83,8 @@ class Routing:
         # Files for `docker compose` label the container, but the Swarm provider reads only the service's labels.
         container = task.get("ContainerSpec") or {}
         labels = {key: value for key, value in (container.get("Labels") or {}).items() if key.startswith("traefik.")}
+        if SUPERVISOR_LABEL in (spec.get("Labels") or {}):
+            labels = {}  # they are for the owner's own Traefik
         labels |= routes.extension_labels(spec["Name"], self._extensions.get(spec["Name"], []), self._suffixes)
         labels |= spec.get("Labels") or {}
         if not _has_route(labels):

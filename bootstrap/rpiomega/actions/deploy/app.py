@@ -70,6 +70,7 @@ class DeployRequest:
     no_backup: bool = False
     update: str = ""
     address: str = ""
+    proxy: str = ""
 
 
 class AppDeployment:

@@ -24,7 +24,7 @@ from omega.plans.base import Plan
 from omega.plans.facts import read_stack_images
 from omega.plans.stack import deploy_stack
 from rpiomega.actions.build import Builds, always_pulls
-from rpiomega.actions.deploy import app, lock, pins, records
+from rpiomega.actions.deploy import app, lock, pins, proxy, records
 from rpiomega.actions.deploy.app import DeployRequest
 from rpiomega.actions.deploy.cluster import SshCluster
 from rpiomega.actions.deploy.consent import PermissionRequest
@@ -71,6 +71,8 @@ def prepare(
     if not _may_replace(session, swarm, name, record.source, previous):
         return None
 
+    if kind == APP:
+        project, request = _settle_proxy(session, swarm, project, request, recorded)
     project = replace(project, replicate=request.replicate or project.replicate)
     project = replace(project, address=address.choose(request.address, project.address, previous_app))
     name_plan = _plan_name(swarm, project, kind, request, previous)
@@ -101,6 +103,7 @@ def prepare(
     with _about(project):
         if isinstance(converted, Conversion):
             app_record = AppRecord(**vars(record), auto_update=auto_update, update_key=project.update)
+            app_record = replace(app_record, replaces_proxy=request.proxy == proxy.INGRESS)
             deployment = app.AppDeployment(cluster, project, converted, builds, previous_app, deployment_lock)
             is_accepted = deployment.prepare(app_record, request, problems, consent, name_plan)
             return deployment if is_accepted else None
@@ -217,6 +220,32 @@ def _current_kind(name: str, swarm: SwarmOverview, previous: DeploymentRecord | 
     if previous or name in swarm.stacks:
         return STACK
     return ""
+
+
+def _settle_proxy(
+    session: Session,
+    swarm: SwarmOverview,
+    project: Project,
+    request: DeployRequest,
+    recorded: dict[str, DeploymentRecord],
+) -> tuple[Project, DeployRequest]:
+    """Return an app's project and request after the question about its own proxy, if it has one."""
+    site = session.site
+    previous = record_store.only_apps(recorded).get(project.name)
+    answer = request.proxy
+    if not answer and previous and previous.replaces_proxy:
+        answer = proxy.INGRESS
+    if site.ingress.address:
+        is_on_worker = request.node in site.nodes and "manager" not in site.nodes[request.node].roles
+        has_address = bool(address.choose(request.address, project.address, previous))
+        is_decided = has_address or is_on_worker or bool(request.ingress or previous)
+        project, answer = proxy.settle(session, project, answer, is_decided, _taken_names(swarm, project.name))
+        project = proxy.guard_logins(session, project, recorded)
+    elif answer == proxy.INGRESS:
+        raise BadInput("--proxy ingress needs an ingress", "set ingress.address in the site file, and apply")
+    if answer not in ("", proxy.INGRESS):
+        request = replace(request, address=answer)
+    return project, replace(request, proxy=answer)
 
 
 def _plan_name(

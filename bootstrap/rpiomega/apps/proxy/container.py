@@ -1,0 +1,126 @@
+"""A service of a project, with the files that it mounts."""
+
+from __future__ import annotations
+
+import fnmatch
+import glob
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+from omega.core.service_data import within
+from rpiomega.apps.compose import Project, all_labels
+
+# Takes a glob pattern of the machine that has the mounts' sources, and returns {path: text}. Raises Unreadable.
+FileReader = Callable[[str], dict[str, str]]
+
+
+class Unreadable(Exception):  # noqa: N818
+    """A configuration cannot be read or parsed. The message never quotes it."""
+
+
+def _no_files(_pattern: str) -> dict[str, str]:
+    return {}
+
+
+@dataclass(frozen=True, eq=False)
+class Container:
+    """The service `name` of a project.
+
+    :param mounts: {path in the container: its source for `reader`, or "" if that is out of reach}
+    :param image_ports: the TCP ports that its image exposes, as far as they are known
+    """
+
+    project: Project
+    name: str
+    mounts: Mapping[str, str] = field(default_factory=dict)
+    reader: FileReader = _no_files
+    image_ports: Collection[int] = ()
+
+    def __str__(self) -> str:
+        return f"{self.project.name}/{self.name}"
+
+    @property
+    def service(self) -> dict[str, Any]:
+        """Its definition."""
+        return self.project.services[self.name]
+
+    @property
+    def labels(self) -> dict[str, str]:
+        """Its labels."""
+        return all_labels(self.service)
+
+    @property
+    def environment(self) -> dict[str, str]:
+        """Its variables that have a value."""
+        return {key: str(value) for key, value in self.service.get("environment", {}).items() if value is not None}
+
+    @property
+    def networks(self) -> dict[str, str]:
+        """{name of a network in Docker: its key in the project}"""
+        return {self.project.model["networks"][key]["name"]: key for key in self.service.get("networks", {})}
+
+    @property
+    def is_on_host_network(self) -> bool:
+        """Whether it has the network of its machine."""
+        return self.service.get("network_mode") == "host"
+
+    @property
+    def network_namespace(self) -> str:
+        """The container whose ports it shares; itself unless it has `network_mode: service:NAME`."""
+        mode = self.service.get("network_mode", "")
+        return f"{self.project.name}/{mode.removeprefix('service:')}" if mode.startswith("service:") else str(self)
+
+    @property
+    def dns_names(self) -> set[str]:
+        """The names under which other containers find it."""
+        service = self.service
+        names = {self.name, service.get("container_name", f"{self.project.name}-{self.name}-1")}
+        names.add(service.get("hostname", self.name))
+        for options in service.get("networks", {}).values():
+            names.update((options or {}).get("aliases", []))
+        return names | self.fixed_addresses
+
+    @property
+    def fixed_addresses(self) -> set[str]:
+        """Its values of `ipv4_address`."""
+        networks = [options or {} for options in self.service.get("networks", {}).values()]
+        return {options["ipv4_address"] for options in networks if "ipv4_address" in options}
+
+    @property
+    def published(self) -> dict[int, int]:
+        """{TCP port of its machine: the port in the container}"""
+        ports = [port for port in self.service.get("ports", []) if port.get("protocol", "tcp") == "tcp"]
+        return {int(port["published"]): port["target"] for port in ports if str(port.get("published")).isdigit()}
+
+    @property
+    def exposed(self) -> set[int]:
+        """The ports in the container that its image or its service names."""
+        listed = {int(port) for port in self.service.get("expose", []) if str(port).isdigit()}
+        return {*self.image_ports, *listed, *self.published.values()}
+
+    @property
+    def web_ports(self) -> set[int]:
+        """The ports in the container that get the requests to the ports 80 and 443 of its machine."""
+        if self.is_on_host_network:
+            return {80, 443}
+        return {target for published, target in self.published.items() if published in (80, 443)}
+
+    def is_mounted(self, path: str) -> bool:
+        """Return whether a path comes from a mount, and not from the image."""
+        return any(within(path, target) for target in self.mounts)
+
+    def read(self, pattern: str) -> dict[str, str]:
+        """Return {path: text} of the mounted files that match a glob pattern, sorted. Raise Unreadable."""
+        found: dict[str, str] = {}
+        parts = pattern.split("/")
+        holder = max((target for target in self.mounts if within(pattern, target)), key=len, default="")
+        for target, source in sorted(self.mounts.items()):  # an inner mount hides the files of an outer one
+            depth = target.count("/") + 1
+            if len(target) < len(holder) or depth > len(parts) or not fnmatch.fnmatch(target, "/".join(parts[:depth])):
+                continue
+            if not source:
+                raise Unreadable(f"{target} is not in the project's folder")
+            for path, text in self.reader("/".join([glob.escape(source), *parts[depth:]])).items():
+                found[target + path.removeprefix(source)] = text
+        return dict(sorted(found.items()))

@@ -1,0 +1,154 @@
+"""A route of the owner's proxy, whichever program that is."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field, replace
+
+from omega.core import routes
+
+_UPSTREAM = re.compile(r"((?P<scheme>https?)://)?(?P<host>[\w.-]*)(:(?P<port>[0-9]{1,5}))?/?")
+_HOST = re.compile(r"(?!localhost$)[a-z0-9-]*[a-z][a-z0-9-]*(\.[a-z0-9*-]+)*")  # SWAG writes `sonarr.*`
+
+
+@dataclass(frozen=True)
+class Upstream:
+    """Where a proxy sends requests.
+
+    :param host: a container's name, or an address; "" if it is unknown, so that it may be any container
+    :param port: 0 if it is unknown
+    :param project: if the route is in the labels of the service `host`: that service's project
+    """
+
+    host: str = ""
+    port: int = 0
+    scheme: str = "http"
+    project: str = ""
+
+    @classmethod
+    def parse(cls, url: str) -> Upstream:
+        """Return the upstream of [SCHEME://]HOST[:PORT]. With a path, the port counts as unknown."""
+        match = _UPSTREAM.match(url)
+        assert match  # every part is optional
+        rest = url[match.end() :]
+        if rest and not (match[0].endswith("/") or match["port"]):
+            return cls()
+        scheme = match["scheme"] or "http"
+        default = 443 if scheme == "https" else 80
+        port = 0 if rest else int(match["port"] or default)
+        return cls(match["host"] or "localhost", port, scheme)
+
+
+@dataclass(frozen=True)
+class Route:
+    """The requests for some host names, or for a part of their paths.
+
+    :param upstream: None if the proxy answers by itself
+    :param users: of its basic authentication, each as NAME:HASH
+    :param guard: what else may keep clients out, as a phrase. Whatever is not understood counts
+    :param obstacle: another reason why `x-ingress` cannot replace it
+    :param is_partial: it has only some paths
+    :param is_native: it is in Traefik's labels, which work unchanged in the ingress
+    """
+
+    hosts: tuple[str, ...]
+    upstream: Upstream | None
+    users: tuple[str, ...] = field(default=(), repr=False)
+    guard: str = ""
+    obstacle: str = ""
+    is_partial: bool = False
+    is_native: bool = False
+
+    @property
+    def names(self) -> list[str]:
+        """The names that it would have in the ingress: the first labels of its host names."""
+        hosts = [host.removeprefix("www.") for host in self.hosts if _HOST.fullmatch(host)]
+        return list(dict.fromkeys(host.partition(".")[0] for host in hosts))
+
+    @property
+    def is_protected(self) -> bool:
+        """Whether it has a login, or may have one."""
+        return bool(self.users or self.guard)
+
+    @property
+    def problem(self) -> str:
+        """Why `x-ingress` cannot replace it, or ""."""
+        if self.guard:
+            return f"the ingress lacks {self.guard}"
+        if self.obstacle:
+            return self.obstacle
+        if not all(map(routes.BASIC_AUTH_USER.fullmatch, self.users)):
+            return "the ingress checks only passwords that are hashed with bcrypt, MD5 or SHA-1"
+        if not self.upstream:
+            return "the proxy answers by itself"
+        if self.is_partial:
+            return "it routes by path"
+        if not self.names:
+            return "it has no host name"
+        return "" if self.upstream.port else "its upstream has a path, or no known port"
+
+
+def unreadable(cause: object) -> Route:
+    """Return what stands for the routes in a configuration that cannot be read: any container may have a login."""
+    return Route((), Upstream(), guard=f"the logins that it may have, since it cannot be read ({cause})")
+
+
+def combined(found: Iterable[Route]) -> list[Route]:
+    """Return one route for each host name and upstream. It is partial unless all of the name's paths are alike."""
+    by_host: dict[tuple[str, ...], list[Route]] = {}
+    for route in found:
+        for host in route.hosts or ("",):
+            hosts = (host.lower(),) if host else ()
+            by_host.setdefault(hosts, []).append(replace(route, hosts=hosts))
+    result: list[Route] = []
+    for hosts, parts in by_host.items():
+        result += _of_one_host(parts) if hosts else dict.fromkeys(parts)
+    return result
+
+
+def _of_one_host(parts: list[Route]) -> Iterator[Route]:
+    if any(part.upstream for part in parts):  # a second server with the name only redirects port 80, or refuses it
+        parts = [part for part in parts if part.upstream or part.is_partial]
+    guard = max(part.guard for part in parts)
+    users = max(part.users for part in parts)
+    if not guard and any(part.users != users for part in parts):
+        guard = "a login for only some of its requests"
+    upstreams = dict.fromkeys(part.upstream for part in parts)
+    for upstream in [*filter(None, upstreams)] or [None]:
+        yield Route(
+            parts[0].hosts,
+            upstream,
+            users,
+            guard,
+            obstacle=max(part.obstacle for part in parts),
+            is_partial=len(upstreams) > 1 or all(part.is_partial for part in parts),
+            is_native=all(part.is_native for part in parts),
+        )
+
+
+def users_in(text: str) -> tuple[str, ...]:
+    """Return NAME:HASH for each line of an htpasswd file."""
+    lines = [line.strip() for line in text.splitlines()]
+    return tuple(":".join(line.split(":")[:2]) for line in lines if line and not line.startswith("#"))
+
+
+@dataclass(frozen=True)
+class Directive:
+    """A statement in a configuration of nginx or Caddy, with those in its block."""
+
+    name: str
+    arguments: tuple[str, ...] = ()
+    block: tuple[Directive, ...] = ()
+
+
+def named(directives: Iterable[Directive], *names: str) -> list[Directive]:
+    """Return the directives that have one of these names."""
+    return [directive for directive in directives if directive.name in names]
+
+
+def descendants(directives: Iterable[Directive]) -> Iterator[Directive]:
+    """Yield directives, and those in their blocks at any depth."""
+    for directive in directives:
+        yield directive
+        yield from descendants(directive.block)
