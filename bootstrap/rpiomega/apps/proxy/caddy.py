@@ -192,7 +192,7 @@ def _of_hosts(hosts: tuple[str, ...], block: list[Directive]) -> Iterator[Route]
         obstacle = "its `reverse_proxy` changes the requests" if options & {"rewrite", "method"} else ""
         for upstream in [*map(Upstream.parse, targets)] or [Upstream()]:
             if options & {"tls", "tls_insecure_skip_verify"}:
-                upstream = replace(upstream, scheme="https")  # noqa: PLW2901
+                upstream = replace(upstream, scheme="https")
             yield Route(hosts, upstream, users, guard, obstacle, is_partial)
 
 

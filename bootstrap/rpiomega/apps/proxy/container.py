@@ -15,7 +15,7 @@ from rpiomega.apps.compose import Project, all_labels
 FileReader = Callable[[str], dict[str, str]]
 
 
-class Unreadable(Exception):  # noqa: N818
+class Unreadable(Exception):
     """A configuration cannot be read or parsed. The message never quotes it."""
 
 
