@@ -47,6 +47,7 @@ nav:
       - how-to/build.md
       - how-to/ci.md
       - how-to/ingress.md
+      - how-to/proxy.md
       - how-to/away.md
       - how-to/public.md
       - how-to/names.md

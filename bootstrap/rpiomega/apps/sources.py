@@ -26,7 +26,7 @@ _SECRET_TEXT = re.compile(
     "|".join(
         (
             r"PRIVATE KEY-----",
-            r"\$(?:apr1|2[abxy]|argon2i?d?|[156])\$",  # a password's hash
+            r"\$(?:apr1|2[abxy]|argon2i?d?|[156])\$|\{SHA\}",  # a password's hash
             r"://[^\s/:@]*:[^\s/@$][^\s/@]*@",
             rf"""{_SECRET_NAME}["']?[ \t]*(?:=>|[:=,])[ \t]*["']?(?!{_NOT_LITERAL})[^\s"'#]""",
             rf"""(?:--[\w-]*{_SECRET_NAME}|^[ \t]*\w*(?:password|requirepass))[ \t]+["']?(?!{_NOT_LITERAL})[^\s"'-]""",

@@ -48,7 +48,14 @@ def app(request, respond):
     return [" ".join(request.get("HTTP_X_FORWARDED_" + name, "") for name in ("FOR", "PROTO", "PORT")).encode()]
 make_server("", {PORT}, app).serve_forever()
 """
+# The password of each is `secret`. A stack's file has $$ for $.
+USERS = {
+    "anna": "$$apr1$$WXv/V52S$$2Lmz2fI8mtUTqzcUCs2M8/",
+    "ben": "{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=",
+}
+LOGIN = ",".join(f"{name}:{hashed}" for name, hashed in USERS.items())
 EXTENSION = [
+    {"name": "diary", "port": PORT, "tls": False, "basic_auth": LOGIN},
     {"name": "vault", "port": PORT},
     {"name": "sensor", "port": PORT, "tls": False},
     {"name": "photos", "port": PORT, "public": True},
@@ -265,3 +272,10 @@ def test_without_the_firewall_only_the_nodes_network_and_listed_networks_are_pri
     states, _ = render(firewall={"enabled": False}, ingress={**SITE["ingress"], "private_networks": ["10.8.0.0/24"]})
     rule = states["ingress.access"]["dataset"]["tcp"]["routers"]["rpiomega-websecure"]["rule"]
     assert rule == "ClientIP(`192.168.1.20/24`) || ClientIP(`10.8.0.0/24`)"
+
+
+@pytest.mark.parametrize("url", ["https://diary.local", "http://diary.local"])
+def test_a_route_with_basic_auth_answers_only_its_users(traefik, url):
+    assert traefik.status(HOME, url) == 401
+    assert traefik.status(HOME, url, "--user", "anna:wrong") == 401
+    assert [traefik.status(HOME, url, "--user", f"{name}:secret") for name in USERS] == [200, 200]

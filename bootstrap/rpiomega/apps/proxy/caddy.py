@@ -176,24 +176,37 @@ def _of_hosts(hosts: tuple[str, ...], block: list[Directive]) -> Iterator[Route]
     handlers = list(_handlers(block, is_partial=False))
     logins = [item for item, is_partial in handlers if item.name in _LOGINS and not is_partial]
     users = tuple(_user(line) for login in logins for line in login.block)
-    guard = "the users of its login" if logins and not users else ""
-    for directive, _ in handlers:
-        if directive not in logins and not _HARMLESS.fullmatch(directive.name):
-            guard = f"its `{directive.name}`"
-    if restrictions := re.search(r"\b(client_auth|client_ip|remote_ip|handle_response)\b", repr(block)):
-        guard = f"its `{restrictions[0]}`"
+    unknown = [item.name for item, _ in handlers if item not in logins and not _HARMLESS.fullmatch(item.name)]
+    unknown += _restrictions(block)
+    guard = f"its `{unknown[0]}`" if unknown else ""
+    if logins and not users:
+        guard = "the users of its login"
 
     proxies = [(directive, is_partial) for directive, is_partial in handlers if directive.name == "reverse_proxy"]
     if not proxies and hosts:
         yield Route(hosts, None)
     for directive, is_partial in proxies:
-        targets = directive.arguments[1:] if _has_matcher(directive) else directive.arguments
-        options = {item.name for item in descendants(directive.block)}
-        obstacle = "its `reverse_proxy` changes the requests" if options & {"rewrite", "method"} else ""
-        for upstream in [*map(Upstream.parse, targets)] or [Upstream()]:
-            if options & {"tls", "tls_insecure_skip_verify"}:
-                upstream = replace(upstream, scheme="https")
+        obstacle = "it rewrites the requests" if named(directive.block, "rewrite", "method") else ""
+        for upstream in _upstreams(directive):
             yield Route(hosts, upstream, users, guard, obstacle, is_partial)
+
+
+def _restrictions(block: list[Directive]) -> Iterator[str]:
+    """Yield the options of harmless directives that can keep a client out."""
+    for directive in descendants(block):
+        if directive.name in ("client_auth", "handle_response"):
+            yield directive.name
+        elif directive.name.startswith("@"):
+            conditions = {*directive.arguments[:1], *(item.name for item in directive.block)}
+            yield from sorted(conditions - {"host", "path", "path_regexp"})
+
+
+def _upstreams(directive: Directive) -> list[Upstream]:
+    targets = directive.arguments[1:] if _has_matcher(directive) else directive.arguments
+    upstreams = [Upstream.parse(target) for target in targets if target not in ("*", "/*")] or [Upstream()]
+    if named(descendants(directive.block), "tls", "tls_insecure_skip_verify"):
+        return [replace(upstream, scheme="https") for upstream in upstreams]
+    return upstreams
 
 
 def _handlers(block: Iterable[Directive], is_partial: bool) -> Iterator[tuple[Directive, bool]]:

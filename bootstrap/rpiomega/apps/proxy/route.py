@@ -32,7 +32,7 @@ class Upstream:
         match = _UPSTREAM.match(url)
         assert match  # every part is optional
         rest = url[match.end() :]
-        if rest and not (match[0].endswith("/") or match["port"]):
+        if rest and not (match["host"] and match[0].endswith("/")):
             return cls()
         scheme = match["scheme"] or "http"
         default = 443 if scheme == "https" else 80
