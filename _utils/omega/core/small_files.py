@@ -4,24 +4,27 @@ from __future__ import annotations
 
 import glob
 import os
-from collections.abc import Callable
+from typing import Optional
 
-MAX_SIZE = 256 * 1024  # bytes; a larger file is data
-MAX_COUNT = 500
+from omega.core.service_data import within
+
+MAX_SIZE = 2_000_000  # bytes, of all files that match
 
 
-def read(pattern: str, may_read: Callable[[str], bool] = bool) -> dict[str, str]:
-    """
-    Return {path: text} of the first MAX_COUNT regular files that match a pattern, and have at most MAX_SIZE.
-
-    :param may_read: takes a path without links
-    :raises OSError: PermissionError also if `may_read` refuses a file
-    """
+def read(pattern: str, folder: str = "/") -> Optional[dict[str, str]]:
+    """Return {path: text} of the regular files that match; None if one is unreadable, too large, or not in `folder`."""
     texts = {}
-    for path in sorted(glob.glob(pattern))[:MAX_COUNT]:
-        if not may_read(os.path.realpath(path)):
-            raise PermissionError(0, "it leads out of its folder", path)
-        if os.path.isfile(path) and os.path.getsize(path) <= MAX_SIZE:
+    size = 0
+    try:
+        for path in sorted(glob.glob(pattern)):
+            status = os.stat(path)  # fails for a link that works only in a container
+            if not os.path.isfile(path):
+                continue
+            size += status.st_size
+            if size > MAX_SIZE or not within(os.path.realpath(path), folder):
+                return None
             with open(path, encoding="utf-8", errors="replace") as file:
                 texts[path] = file.read()
+    except OSError:
+        return None
     return texts

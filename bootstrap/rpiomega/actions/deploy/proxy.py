@@ -12,11 +12,11 @@ from typing import Any
 import click
 
 from omega.apps.records.record_store import AppRecord, DeploymentRecord
-from omega.core import routes, service_data, small_files
+from omega.core import routes, small_files
 from rpiomega.apps import compose, ingress, names
 from rpiomega.apps.compose import Project
 from rpiomega.apps.proxy import caddy, handover, recognition, traefik
-from rpiomega.apps.proxy.container import Container, Unreadable
+from rpiomega.apps.proxy.container import Container
 from rpiomega.apps.proxy.handover import Handover, Household
 from rpiomega.apps.proxy.recognition import Proxy
 from rpiomega.errors import BadInput
@@ -140,15 +140,10 @@ def _traefik_networks(records: Iterable[DeploymentRecord]) -> set[str]:
 def _containers(project: Project) -> list[Container]:
     """Return a project's services. Only files in its folder are read: it has no permission for others yet."""
     folder = os.path.realpath(project.folder)
-    inline = {}
+    inline: dict[str, str] = {}
 
-    def read(pattern: str) -> dict[str, str]:
-        if pattern in inline:
-            return {pattern: inline[pattern]}
-        try:
-            return small_files.read(pattern, lambda path: service_data.within(path, folder))
-        except OSError as error:
-            raise Unreadable(f"{error.filename}: {error.strerror}") from None
+    def read(pattern: str) -> dict[str, str] | None:
+        return {pattern: inline[pattern]} if pattern in inline else small_files.read(pattern, folder)
 
     containers = []
     for name, service in project.services.items():

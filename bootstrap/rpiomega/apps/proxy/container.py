@@ -11,8 +11,8 @@ from typing import Any
 from omega.core.service_data import within
 from rpiomega.apps.compose import Project, all_labels
 
-# Takes a glob pattern of the machine that has the mounts' sources, and returns {path: text}. Raises Unreadable.
-FileReader = Callable[[str], dict[str, str]]
+# Takes a glob pattern of the machine that has the mounts' sources, and returns as `omega.core.small_files.read`.
+FileReader = Callable[[str], dict[str, str] | None]
 
 
 class Unreadable(Exception):
@@ -119,8 +119,9 @@ class Container:
             depth = target.count("/") + 1
             if len(target) < len(holder) or depth > len(parts) or not fnmatch.fnmatch(target, "/".join(parts[:depth])):
                 continue
-            if not source:
-                raise Unreadable(f"{target} is not in the project's folder")
-            for path, text in self.reader("/".join([glob.escape(source), *parts[depth:]])).items():
+            texts = self.reader("/".join([glob.escape(source), *parts[depth:]])) if source else None
+            if texts is None:
+                raise Unreadable(f"{pattern} is out of reach")
+            for path, text in texts.items():
                 found[target + path.removeprefix(source)] = text
         return dict(sorted(found.items()))

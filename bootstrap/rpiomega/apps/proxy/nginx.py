@@ -91,21 +91,22 @@ def _parse_block(proxy: Container, path: str, tokens: Iterator[str], depth: int)
         if token not in ("{", ";"):
             words.append(token[1:-1] if token[0] in "'\"" else token)
             continue
-        name, *arguments = words or [""]
+        name = words[0] if words else ""
+        arguments = tuple(words[1:]) or ("",)  # so that each directive has a first and a last one
         words = []
-        if name == "include" and arguments:
+        if name == "include":
             directives += _include(proxy, arguments[0], depth + 1)
         elif token == "{":
-            directives.append(Directive(name, tuple(arguments), tuple(_parse_block(proxy, path, tokens, depth))))
-        elif arguments or name:
-            directives.append(Directive(name, tuple(arguments or [""])))
+            directives.append(Directive(name, arguments, tuple(_parse_block(proxy, path, tokens, depth))))
+        elif name:
+            directives.append(Directive(name, arguments))
     raise Unreadable(f"{path} lacks a closing brace")
 
 
 def _of_server(proxy: Container, server: list[Directive], groups: dict[str, str]) -> Iterator[Route]:
     """Yield a route for each location. `groups`: {name of an `upstream`: its only server}."""
     server = [directive for directive in server if not _is_replaced_by_ingress(directive)]
-    hosts = tuple(host for line in named(server, "server_name") for host in line.arguments if host != "_")
+    hosts = tuple(host for line in named(server, "server_name") for host in line.arguments if host not in ("", "_"))
     if streams := named(server, "proxy_pass"):
         yield Route((), Upstream.parse(streams[0].arguments[0]), obstacle="it forwards TCP or UDP")
         return
@@ -133,7 +134,7 @@ def _is_replaced_by_ingress(directive: Directive) -> bool:
     if directive.name in ("if", "location"):
         is_plain = directive.name == "location" or re.search(r"\$(scheme|host|https)\b", "".join(directive.arguments))
         return bool(is_plain and directive.block) and all(map(_is_replaced_by_ingress, directive.block))
-    to_https = re.fullmatch(r"https://[^/]+\$request_uri", directive.arguments[-1]) if directive.arguments else None
+    to_https = re.fullmatch(r"https://[^/]+\$request_uri", directive.arguments[-1])
     return directive.name == "return" and bool(to_https)
 
 

@@ -189,7 +189,10 @@ def _of_router(
     route = Route(tuple(routes.host_arguments(rule)), upstream, is_partial=not _ONLY_HOSTS.fullmatch(rule))
     for reference, options in [*installation.middlewares_of_entry_points(router), *own]:
         route = _with_middleware(route, reference, options, installation.proxy)
-    if foreign := set(entry_points) - routes.ENTRY_POINTS.keys():
+    foreign = set(entry_points) - routes.ENTRY_POINTS.keys()
+    if not installation.proxy:  # the labels may be meant for the ingress
+        foreign -= routes.PUBLIC_ENTRY_POINTS.keys()
+    if foreign:
         route = replace(route, guard=route.guard or f"its entry point {min(foreign)}")
     if re.search(r"ClientIP|Header|Query", rule):
         route = replace(route, guard="the conditions in its rule")
