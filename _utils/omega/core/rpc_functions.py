@@ -96,6 +96,7 @@ FUNCTIONS = (
     "omega.apps.records.source_store.read",
     "omega.apps.records.source_store.read_summary",
     "omega.apps.records.source_store.save",
+    "omega.core.small_files.read",
     "omega.master.unattended.notices.send",
     "rpiomega.node.steps.alerts.await_samples",
     "rpiomega.node.steps.alerts.deliver_test_alert",

@@ -263,6 +263,7 @@ def require_same_answers(
     cluster: Cluster, node: str, version: AppVersion, expected: list[PortAnswer], timeout: float
 ) -> None:
     """Wait until an app is ready, and gives these answers. Raise Refused (``other_answers``) if it does not."""
+    expected = [answer for answer in expected if answer.service in version.services]  # not a replaced proxy
     activation = cluster.call(node, release.activate, version, release.ReleaseOptions(timeout, is_first=True))
     differences = [activation.error] if activation.error else []
     differences = differences or cluster.call(node, answers.await_same, version.project, expected, timeout)

@@ -34,7 +34,7 @@ proxy_option = click.option(
     default="",
     metavar="ADDRESS|ingress",
     callback=_check_proxy,
-    help="Keep your own reverse proxy at this unused address, or let the ingress take its routes. Remembered.",
+    help="Keep your own reverse proxy at this unused address, or let the ingress take its routes.",
 )
 
 

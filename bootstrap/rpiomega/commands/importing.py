@@ -9,6 +9,7 @@ import click
 from rpiomega.actions.importing import run
 from rpiomega.actions.importing.examine import ImportRequest
 from rpiomega.commands import options
+from rpiomega.commands.deploy import proxy_option
 from rpiomega.remote.session import Session
 
 
@@ -18,6 +19,7 @@ from rpiomega.remote.session import Session
 @click.option("--node", type=options.NODE, help="Default: HOST if that is a node, else the one with the fewest apps.")
 @click.option("--allow", multiple=True, metavar="PERMISSION", help="With --yes: allow what the table lists, or `all`.")
 @click.option("--with-registry-auth", is_flag=True, help="Pull with root's `docker login` of the manager.")
+@proxy_option
 @options.timeout
 @options.connection(wait=10)
 @options.dry_run

@@ -84,7 +84,7 @@ def prepare(
     compose.refuse(project, permissions.problems(project))  # before anything reads the files
     builds = Builds(session, project, request.pull, _forced_builds(project, request, previous))
     converted = stack.convert(project) if kind == STACK else convert_app(project)
-    problems = [*ingress.problems(project, _taken_names(swarm, name)), *builds.problems, *converted.problems]
+    problems = [*ingress.problems(project, taken_names(swarm, name)), *builds.problems, *converted.problems]
     if project.address:
         problems += address.problems(session.site, name, project.address, recorded_apps)
     if project.address in session.site.network.dns:
@@ -177,12 +177,12 @@ def _may_replace(
     return session.yes or session.confirm(cause, hint) or session.dry_run
 
 
-def _taken_names(swarm: SwarmOverview, name: str) -> dict[str, str]:
-    """Return {host name without .local: its owner} of all names but those of the deployment `name`."""
+def taken_names(swarm: SwarmOverview, *own: str) -> dict[str, str]:
+    """Return {host name without .local: its owner} of all names but those of the `own` deployments."""
     site = swarm.site
     taken = {}
     for owner, service in swarm.services.items():
-        if service.state.stack != name:
+        if service.state.stack not in own:
             for host in service.state.hosts:
                 taken[host.removesuffix(".local")] = owner
     taken |= dict.fromkeys(site.nodes, "a node")
@@ -242,7 +242,7 @@ def _settle_proxy(
         is_on_worker = request.node in site.nodes and "manager" not in site.nodes[request.node].roles
         has_address = bool(address.choose(request.address, project.address, previous))
         is_decided = has_address or is_on_worker or bool(request.ingress or previous)
-        project, answer = proxy.settle(session, project, answer, is_decided, _taken_names(swarm, project.name))
+        project, answer = proxy.settle(session, project, answer, is_decided, taken_names(swarm, project.name))
         project = proxy.guard_logins(session, project, recorded)
     elif answer == proxy.INGRESS:
         raise BadInput("--proxy ingress needs an ingress", "set ingress.address in the site file, and apply")
@@ -271,7 +271,7 @@ def _plan_name(
     facts = names.NameFacts(
         option,
         remembered=previous.web_port if previous else None,
-        taken=_taken_names(swarm, project.name),
+        taken=taken_names(swarm, project.name),
         domain=site.ingress.domain,
         is_stack=kind == STACK,
         keeps_ingress_ports=avoids_managers and option.name in ("", names.NONE),

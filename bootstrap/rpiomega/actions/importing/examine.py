@@ -27,6 +27,7 @@ from rpiomega.actions.deploy.lock import DeploymentLock
 from rpiomega.actions.importing import data, fetch, override
 from rpiomega.actions.importing.candidate import Candidate, OldHost
 from rpiomega.actions.importing.destination import Destination
+from rpiomega.actions.importing.proxy import ProxyImport
 from rpiomega.apps import names
 from rpiomega.apps.app import convert
 from rpiomega.apps.compose import Project
@@ -46,6 +47,7 @@ class ImportRequest:
     allow: tuple[str, ...] = ()
     with_registry_auth: bool = False
     timeout: int = 300
+    proxy: str = ""
 
 
 @dataclass
@@ -73,6 +75,7 @@ class Examination:
         self._deployed = cluster.read_records()
         self._load = Counter(map(cluster.placement.holder, cluster.placement.apps))  # apps on each node
         self.is_in_place = host.is_node and request.node in ("", host.name)
+        self.proxy_lines: list[str] = []  # after `find_groups`: what becomes of the owner's proxy
 
     def find_groups(self) -> list[Group]:
         """Return the projects to import, in the order of their import. Those of a group change over together."""
@@ -81,6 +84,8 @@ class Examination:
         # Elsewhere, a project that was not named comes along with those that need it.
         relevant = [item for item in pending if item.name in wanted or _is_in_use(item)]
         candidates = [self._read(original) for original in relevant]
+        proxy = ProxyImport(self.cluster, self.host, self.request.proxy, self._deployed, self.is_in_place)
+        candidates, self.proxy_lines = proxy.settle(candidates, self._read_imported(), wanted)
         for candidate in candidates:
             with _noting_problems(candidate):
                 self._write(candidate)
@@ -113,6 +118,14 @@ class Examination:
             self._read_data(candidate, candidate.files, project)
             candidate.project = project
         return candidate
+
+    def _read_imported(self) -> list[Candidate]:
+        """Return the originals of the earlier imports, as far as their files still exist."""
+        imported = [Candidate(original) for original in self.host.survey.projects if self.is_imported(original)]
+        for candidate in imported:
+            with _noting_problems(candidate):
+                _, candidate.project = fetch.fetch_project(self._mirror, candidate.original, [])
+        return imported
 
     def _is_handed_over(self, original: Original) -> bool:
         handover = original.handover

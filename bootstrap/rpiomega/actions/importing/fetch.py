@@ -129,7 +129,7 @@ class ProjectFiles:
                 _write(site_folder / self.site_path(place), source.read_bytes(), source.stat().st_mode)
         if override:
             text = OVERRIDE_HEADER.format(name=self.original.name) + yaml.safe_dump(compose_file.escaped(override))
-            has_values = any("environment" in service for service in override.get("services", {}).values())
+            has_values = any({"environment", "x-ingress"} & {*item} for item in override.get("services", {}).values())
             files.write(str(site_folder / self.override_path), text, 0o600 if has_values else 0o644)
 
     def load(self, site_folder: Path, with_override: bool) -> Project:

@@ -49,6 +49,7 @@ def import_projects(session: Session, request: ImportRequest) -> None:
         groups = examination.find_groups()
         candidates = [candidate for group in groups for candidate in group]
         session.say(*_describe_others(examination, candidates), *table.lines(host, candidates, cluster.site))
+        session.say(*examination.proxy_lines)
 
         left = [candidate.name for candidate in candidates if candidate.problems]
         possible = [group for group in groups if not any(candidate.problems for candidate in group)]

@@ -12,6 +12,7 @@ from urllib.parse import quote
 
 from omega.apps.naming import APP_LABEL, KEPT_ON_DISK, PROJECT_LABEL, SERVICE_LABEL
 from omega.apps.node import runtime, storage
+from omega.apps.node.images.images import tcp_ports
 from omega.apps.node.importing import originals
 from omega.apps.node.importing.originals import Handover
 from omega.apps.node.runtime import engine
@@ -52,6 +53,7 @@ class Container:
     :param image: as the Compose file has named it
     :param digest: of that image in its registry; "" if it has none
     :param ports: the published ones, such as 8080/tcp
+    :param exposed: the TCP ports that its image or its service names
     :param unsaved: the bytes that it has written outside its mounts
     """
 
@@ -64,6 +66,7 @@ class Container:
     mounts: list[Mount] = field(default_factory=list)
     networks: list[str] = field(default_factory=list)
     ports: list[str] = field(default_factory=list)
+    exposed: list[int] = field(default_factory=list)
     unsaved: int = 0
 
     @property
@@ -215,6 +218,7 @@ def _container(details: dict[str, Any]) -> Container:
         mounts=[_mount(mount) for mount in details["Mounts"] if mount["Type"] in ("bind", "volume")],
         networks=sorted(details["NetworkSettings"]["Networks"] or ()),
         ports=sorted(set(ports)),
+        exposed=list(tcp_ports(config)),
         unsaved=(engine("GET", f"/containers/{details['Id']}/json?size=true") or {}).get("SizeRw") or 0,
     )
 
