@@ -1,4 +1,4 @@
-"""`import` and `deploy` read the owner's proxy on a real engine. The site has no real ingress, so these are dry runs."""
+"""`import` and `deploy` read the owner's proxy on a real engine. The site has no ingress, so these are dry runs."""
 
 import app_site
 import pytest

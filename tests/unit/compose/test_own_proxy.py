@@ -202,6 +202,11 @@ def test_traefik_with_labels(middlewares, more, static, expected, keeps_labels):
     assert (settings["x-ingress"], ingress.LABELS_KEY not in settings) == (expected, keeps_labels)
 
 
+def test_a_container_that_the_old_traefik_ignored_gets_no_route():
+    settings = taken_over("traefik", {}, LABELS, command=["--providers.docker.exposedByDefault=false"])
+    assert settings == {ingress.LABELS_KEY: False}
+
+
 def test_traefik_with_files():
     routers = """[http.routers.blog]\nrule = "Host(`blog.lan`)"\nservice = "blog"\nmiddlewares = ["login"]
         [[http.services.blog.loadBalancer.servers]]\nurl = "http://blog:8000"\n"""

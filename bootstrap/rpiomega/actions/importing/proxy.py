@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import functools
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
@@ -47,6 +46,8 @@ class ProxyImport:
             raise BadInput("--proxy ingress needs an ingress", "set ingress.address in the site file, and apply")
         household = self._household([*candidates, *imported])
         proxies = recognition.find(household.containers)
+        if self.answer and not proxies:
+            return candidates, ["", f"--proxy has no effect: no project on {self.host.name} has a known reverse proxy"]
         if not proxies or not (site.ingress.address or self.answer):
             return candidates, []
         proxy = proxies[0]
@@ -84,7 +85,9 @@ class ProxyImport:
         return Household(containers, list(filter(None, addresses)), taken, site.ingress.domain)
 
     def _containers(self, original: Original, project: Project) -> list[Container]:
-        reader = functools.partial(self.cluster.query, self.host.name, small_files.read)
+        def reader(pattern: str) -> dict[str, str] | None:
+            return self.cluster.query(self.host.name, small_files.read, pattern)
+
         created = {container.service: container for container in original.containers}
         containers = []
         for name in project.services:

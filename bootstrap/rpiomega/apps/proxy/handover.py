@@ -6,7 +6,7 @@ A service whose login the ingress cannot ask for gets no name at all.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from omega.core import routes
@@ -98,7 +98,7 @@ def take_over(proxy: Proxy, household: Household) -> Handover:
     handover = Handover()
     named: dict[str, Route] = {}
     problems = {route: _problem(route, proxy, household, named) for route in proxy.routes}
-    native = {_target(route, proxy, household)[0] for route in proxy.routes if route.is_native}
+    native = _served_by_labels(proxy, household)
     for route, problem in problems.items():
         if problem and route.is_protected:
             for container in _exposed_by(route, proxy, household):
@@ -108,10 +108,23 @@ def take_over(proxy: Proxy, household: Household) -> Handover:
             handover.set(container, ingress.LABELS_KEY, False)
 
     for route, problem in problems.items():
-        handover.outcomes.append(_serve(route, problem, proxy, household, handover))
+        is_native = route.is_native and _target(route, proxy, household)[0] in native
+        handover.outcomes.append(_serve(replace(route, is_native=is_native), problem, proxy, household, handover))
     for container in native & handover.unnamed.keys():  # its labels serve it, with its login
         del handover.unnamed[container]
     return handover
+
+
+def _served_by_labels(proxy: Proxy, household: Household) -> set[Container]:
+    """Return the containers all of whose labels work in the ingress."""
+    native = set()
+    foreign = set()
+    for route in proxy.routes:
+        if route.is_native:
+            native.update(_named_by(route, proxy, household))
+        elif route.upstream and route.upstream.project:
+            foreign.update(_named_by(route, proxy, household))
+    return native - foreign
 
 
 def _serve(route: Route, problem: str, proxy: Proxy, household: Household, handover: Handover) -> Outcome:
@@ -182,7 +195,8 @@ def _target(route: Route, proxy: Proxy, household: Household) -> tuple[Container
 def _named_by(route: Route, proxy: Proxy, household: Household) -> list[Container]:
     """Return the containers that have the name in a route's upstream."""
     upstream = route.upstream
-    assert upstream
+    if not upstream:
+        return []
     if upstream.project:
         return [item for item in household.containers if str(item) == f"{upstream.project}/{upstream.host}"]
     neighbours = [item for item in household.containers if item.networks.keys() & proxy.container.networks.keys()]

@@ -46,7 +46,7 @@ def read(proxy: Container) -> list[Route]:
     inherited = [directive for directive in http if _INHERITED.fullmatch(directive.name)]
     groups = {group.arguments: named(group.block, "server") for group in named(http, "upstream")}
     single = {name[0]: servers[0].arguments[0] for name, servers in groups.items() if len(servers) == 1}
-    found = []
+    found: list[Route] = []
     for server in [*named(http, "server"), *streams]:
         found += _of_server(proxy, [*inherited, *server.block], single)
     return found

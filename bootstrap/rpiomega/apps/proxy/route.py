@@ -99,7 +99,7 @@ def combined(found: Iterable[Route]) -> list[Route]:
     by_host: dict[tuple[str, ...], list[Route]] = {}
     for route in found:
         for host in route.hosts or ("",):
-            hosts = (host.lower(),) if host else ()
+            hosts: tuple[str, ...] = (host.lower(),) if host else ()
             by_host.setdefault(hosts, []).append(replace(route, hosts=hosts))
     result: list[Route] = []
     for hosts, parts in by_host.items():
@@ -115,7 +115,10 @@ def _of_one_host(parts: list[Route]) -> Iterator[Route]:
     if not guard and any(part.users != users for part in parts):
         guard = "a login for only some of its requests"
     upstreams = dict.fromkeys(part.upstream for part in parts)
-    for upstream in [*filter(None, upstreams)] or [None]:
+    projects = {upstream.project for upstream in upstreams if upstream}  # in the ingress, a name belongs to one
+    for upstream in upstreams:
+        if not upstream and len(upstreams) > 1:
+            continue
         yield Route(
             parts[0].hosts,
             upstream,
@@ -123,7 +126,7 @@ def _of_one_host(parts: list[Route]) -> Iterator[Route]:
             guard,
             obstacle=max(part.obstacle for part in parts),
             is_partial=len(upstreams) > 1 or all(part.is_partial for part in parts),
-            is_native=all(part.is_native for part in parts),
+            is_native=len(projects) == 1 and all(part.is_native for part in parts),
         )
 
 

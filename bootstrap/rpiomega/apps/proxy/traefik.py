@@ -73,8 +73,9 @@ class Installation:
 
 def read(proxy: Container, containers: Iterable[Container]) -> list[Route]:
     """Return the routes of a Traefik that sees these containers. Raise Unreadable."""
-    containers = list(containers)
     static = _static_options(proxy)
+    needs_label = static.get("providers.docker.exposedbydefault", "true").lower() != "true"
+    containers = [item for item in containers if not needs_label or "enable" in options_of([item.labels])]
     files: Options = {}
     if directory := static.get("providers.file.directory"):
         for pattern in ("*ml", "*/*ml", "*/*/*ml"):
@@ -87,13 +88,14 @@ def read(proxy: Container, containers: Iterable[Container]) -> list[Route]:
     for container in containers:
         neighbours = [item.labels for item in containers if item.project is container.project and item is not proxy]
         is_native = _is_native(container, installation, Installation(labels=options_of(neighbours)))
+        is_native = is_native and container is not proxy
         found += [replace(route, is_native=is_native) for route in of_labels(container, installation)]
     return found
 
 
 def options_of(all_labels: Iterable[Mapping[str, str]]) -> Options:
     """Return the dynamic configuration in the labels of some containers."""
-    options = {}
+    options: Options = {}
     for labels in all_labels:
         if not routes.is_disabled(labels):
             lowered = {key.lower(): value for key, value in labels.items()}
