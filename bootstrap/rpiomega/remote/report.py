@@ -7,7 +7,7 @@ breaks, with which a node could print a line that seems to be about another node
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import TextIO
 
 from omega.core import rfc3339

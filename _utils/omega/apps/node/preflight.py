@@ -77,10 +77,10 @@ def inspect(version: AppVersion, is_import: bool = False) -> NodeReport:
     fault = requirements.worst_fault(requirements.mounts_of(version), mount_health.TIMEOUT)
     if fault and fault.blocks_data and fault.state != mount_health.ABSENT:  # the other checks would hang or fail
         return NodeReport([f"{fault.message}; {fault.hint}"], installed=installed.id if installed else "")
-    replaced = _plain_containers(version.name) if is_import and version.is_beside_original else []
-    others = [container for container in _other_containers(app) if container["Id"] not in _ids(replaced)]
+    replaced = _original_containers(version) if is_import else []
+    others = _other_containers(app, replaced)
     host_paths = [path for path in version.paths() if not within(path, app.folder)]
-    hardware = _devices(version) if is_import else _devices(version) | _external_volumes(version)
+    hardware = _devices_and_volumes(version, is_import)
 
     problems = [f"it does not have {name}" for name, exists in sorted(hardware.items()) if not exists]
     problems += _software_problems(version)
@@ -88,8 +88,7 @@ def inspect(version: AppVersion, is_import: bool = False) -> NodeReport:
     problems += [str(violation) for violation in app.violations(version)]
     problems += filter(None, map(storage.PlainVolume.problem, storage.plain_volumes(version)))
     problems += _unfinished_neighbours(version)
-    problems += _conflicts(version, others)
-    problems += [f"{conflict}; publish another" for conflict in port_conflicts(version, replaced)]
+    problems += _conflicts(version, others, replaced)
     problems += _replication_problems(app, version)
 
     sent = app.data_state().sent
@@ -129,31 +128,27 @@ def _interrupted_upload_size(app: App) -> int:
     return sum(status.st_blocks * 512 for directory in directories for _, status in tree.walk(directory))
 
 
-def _other_containers(app: App) -> list[dict[str, Any]]:
-    others = [item for item in runtime.containers() if item["Labels"].get(APP_LABEL) != app.name]
-    return [item for item in others if SUPERVISOR_LABEL not in item["Labels"] and not is_original(item)]
+def _other_containers(app: App, replaced: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    ignored = {item["Id"] for item in replaced}
+    others = [item for item in runtime.containers() if item["Id"] not in ignored and not is_original(item)]
+    others = [item for item in others if SUPERVISOR_LABEL not in item["Labels"]]
+    return [item for item in others if item["Labels"].get(APP_LABEL) != app.name]
 
 
-def _plain_containers(project: str) -> list[dict[str, Any]]:
-    return [item for item in runtime.containers(f"{PROJECT_LABEL}={project}") if APP_LABEL not in item["Labels"]]
-
-
-def _ids(containers: list[dict[str, Any]]) -> list[str]:
-    return [container["Id"] for container in containers]
+def _original_containers(version: AppVersion) -> list[dict[str, Any]]:
+    return runtime.containers(f"{PROJECT_LABEL}={version.name}") if version.is_beside_original else []
 
 
 def _name_of(container: dict[str, Any]) -> str:
     return container["Names"][0].removeprefix("/")
 
 
-def _devices(version: AppVersion) -> dict[str, bool]:
-    """Return whether this node has each device."""
-    return {device: os.path.exists(device) for device in version.devices()}
-
-
-def _external_volumes(version: AppVersion) -> dict[str, bool]:
-    """Return whether this node has each external volume."""
-    return {volume: bool(engine("GET", f"/volumes/{quote(volume)}")) for volume in version.external("volumes")}
+def _devices_and_volumes(version: AppVersion, is_import: bool) -> dict[str, bool]:
+    """Return whether this node has each device and each external volume."""
+    exists = {device: os.path.exists(device) for device in version.devices()}
+    for volume in version.external("volumes"):
+        exists[volume] = is_import or bool(engine("GET", f"/volumes/{quote(volume)}"))
+    return exists
 
 
 def _must_send(path: str, file: ProjectFile, sent_digest: str | None) -> bool:
@@ -227,8 +222,8 @@ def _replication_problems(app: App, version: AppVersion) -> Iterator[str]:
         yield "it has no lease for the app; see `rpiomega status`"
 
 
-def _conflicts(version: AppVersion, others: list[dict[str, Any]]) -> Iterator[str]:
-    """Yield what other containers hold of the app's names and volumes."""
+def _conflicts(version: AppVersion, others: list[dict[str, Any]], replaced: list[dict[str, Any]]) -> Iterator[str]:
+    """Yield what other containers or programs hold of the app's names, volumes and ports."""
     container_names = {f"/{service.get('container_name')}" for service in version.services.values()}
     plain_volumes = {volume.name for volume in storage.plain_volumes(version)}
     for container in others:
@@ -244,6 +239,9 @@ def _conflicts(version: AppVersion, others: list[dict[str, Any]]) -> Iterator[st
         owner = (existing.get("Labels") or {}).get(APP_LABEL, version.name)
         if owner != version.name:
             yield f"volume {volume['name']} belongs to the app {owner}; declare it as `external`"
+
+    for conflict in port_conflicts(version, replaced):
+        yield f"{conflict}; publish another"
 
 
 def _is_dependent(container: dict[str, Any], version: AppVersion) -> bool:
