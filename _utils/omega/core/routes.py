@@ -11,7 +11,8 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-EXTENSION = "x-ingress"  # of a service: a route, or a list of routes
+EXTENSION = "x-ingress"  # of a service: a route, a list of routes, or NONE
+NONE = "none"  # `deploy` must not give the service a name
 HINT = f"write `{EXTENSION}: {{name: shop, port: 8000}}`"
 BASIC_AUTH = "basic_auth"  # of a route: its users, separated by commas
 # The hashes that Traefik checks: MD5, bcrypt and SHA-1, as `htpasswd` writes them.
@@ -22,6 +23,7 @@ SELF_SIGNED, ROUTED_HEADER = "rpiomega-self-signed@file", "X-Rpiomega-Routed"
 NETWORK, APPS_NETWORK, STACK_NETWORK_PREFIX = "traefik-public", "rpiomega-apps", "rpiomega-route-"
 # The labels of our own containers. The owner's Traefik would by default create a route to each.
 HIDDEN_CONTAINER = {"traefik.enable": "false"}
+ADDRESS_LABEL = "rpiomega.address"  # see omega.apps.naming
 INGRESS_STACK = "rpiomega-ingress"  # `ingress.stack` in salt/rpiomega/defaults.yaml
 HTTP, HTTPS = "web", "websecure"  # the entry points for clients at home or on a VPN
 ENTRY_POINTS = {HTTP: HTTP, HTTPS: HTTPS, "http": HTTP, "https": HTTPS, "web-secure": HTTPS, "secure": HTTPS}
@@ -61,6 +63,8 @@ class _Router:
 
 def entries(extension: Any) -> list[Any]:
     """Return the routes in the value of an `x-ingress`, unchecked."""
+    if extension == NONE:
+        return []
     return extension if isinstance(extension, list) else [extension]
 
 

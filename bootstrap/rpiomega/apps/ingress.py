@@ -53,13 +53,13 @@ def traefik_labels(project: Project, name: str) -> dict[str, str]:
 
 def is_routed(project: Project, name: str) -> bool:
     """Return whether a service has a route."""
-    has_entries = bool(project.services[name].get(routes.EXTENSION))
-    return has_entries or any(map(_ROUTER.fullmatch, traefik_labels(project, name)))
+    entries = routes.entries(project.services[name].get(routes.EXTENSION, []))
+    return bool(entries) or any(map(_ROUTER.fullmatch, traefik_labels(project, name)))
 
 
-def may_get_name(service: dict[str, Any]) -> bool:
-    """Return whether `deploy` may give a name to a service. `x-ingress: []` declines one, such as to keep a login."""
-    return is_reachable(service) and service.get(routes.EXTENSION) != []
+def declines_name(service: dict[str, Any]) -> bool:
+    """Return whether a service has `x-ingress: none`."""
+    return service.get(routes.EXTENSION) == routes.NONE
 
 
 def is_reachable(service: dict[str, Any]) -> bool:

@@ -22,7 +22,7 @@ from rpiomega.errors import BadInput
 ANNA = "anna:$apr1$abcdefgh$0123456789abcdefghijk."
 OPEN = [{"name": "blog", "port": 8000}]
 WITH_LOGIN = [{"name": "blog", "port": 8000, "basic_auth": ANNA}]
-NO_NAME = []
+NO_NAME = "none"
 UNTOUCHED = None
 WEB_PORTS = [{"published": "80", "target": 80}, {"published": "443", "target": 443}]
 ROUTER = "traefik.http.routers.blog"
@@ -219,7 +219,7 @@ def test_a_proxy_that_stays_keeps_its_labels_and_the_ingress_offers_no_way_aroun
     proxy, home = household("traefik", {}, {**LABELS, f"{ROUTER}.middlewares": "login@file"})
     files = overrides.keeping(proxy, home, "192.168.1.21").files
     assert files["front"] == {"x-address": "192.168.1.21"}
-    assert files["blog"] == {"services": {"main": {"x-ingress": [], ingress.LABELS_KEY: False}}}
+    assert files["blog"] == {"services": {"main": {"x-ingress": NO_NAME, ingress.LABELS_KEY: False}}}
 
 
 @pytest.mark.parametrize(
@@ -305,7 +305,7 @@ def test_the_overrides_of_an_import_mean_the_same_to_compose(load):
     override = overrides.replacing(*recognition.find(containers), Household(containers)).files["home"]
     project = load(text, **{"import.yaml": compose_file.dumps(override)})
     assert (sorted(project.services), named_services(project)) == (["admin", "blog"], {"blog"})
-    assert project.services["admin"]["x-ingress"] == []
+    assert project.services["admin"]["x-ingress"] == NO_NAME
     assert project.model["networks"] == {"default": {"name": "home_default"}}
 
 

@@ -71,7 +71,7 @@ class Handover:
     def withhold_name(self, container: Container, reason: str) -> None:
         """Keep a service from getting a name. One that its file already has is the owner's decision."""
         if routes.EXTENSION not in container.service:
-            self.set(container, routes.EXTENSION, [])
+            self.set(container, routes.EXTENSION, routes.NONE)
             self.unnamed.setdefault(container, reason)
 
     def warnings(self) -> Iterator[str]:
