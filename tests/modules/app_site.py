@@ -114,10 +114,11 @@ class Terminal(io.BytesIO):
 
 
 class AppSite:
-    """The nodes by name. The first is the master and the only manager."""
+    """The nodes by name. The first is the master and the only manager. `strangers`: Docker hosts that are no nodes."""
 
-    def __init__(self, hosts, registry, folder):
+    def __init__(self, hosts, registry, folder, strangers=()):
         self.hosts = {host.name: host for host in hosts}
+        self.strangers = {host.name: host for host in strangers}
         self.master = hosts[0]
         self.registry = registry
         self.folder = folder
@@ -181,7 +182,8 @@ class AppSite:
         settings = {"cluster": "omega", "nodes": nodes, "backup": {"bucket": "stand-in"}}
         self.file.write_text(yaml.safe_dump({"rpiomega": settings}))
 
-        cases = [f'{host.daemon.address}) exec {shlex.join(host.shell)} -c "$3" ;;' for host in self.hosts.values()]
+        machines = [*self.hosts.values(), *self.strangers.values()]
+        cases = [f'{host.daemon.address}) exec {shlex.join(host.shell)} -c "$3" ;;' for host in machines]
         ssh = self.folder / "ssh"
         ssh.write_text(SSH.format(ssh=shutil.which("ssh"), nodes="\n".join(cases)))
         ssh.chmod(0o755)
@@ -193,21 +195,22 @@ class AppSite:
 
 
 @contextlib.contextmanager
-def running(names, folder):
+def running(names, folder, strangers=()):
     """Yield an `AppSite` with these nodes. `folder` is the workstation's."""
     if missing := dockerds.missing():
         pytest.skip(missing)
     with contextlib.ExitStack() as stack:
-        daemons = dockerds.Dockerds(names)
+        daemons = dockerds.Dockerds([*names, *strangers])
         stack.callback(daemons.close)
         hosts = [Host(daemon) for daemon in daemons]
         for host in hosts:
             host.start(daemons.subnet)
             stack.callback(host.docker.close)
-            host.install_supervisor()
+            if host.name in names:
+                host.install_supervisor()
         registry = Registry(f"{daemons.subnet}.1", hosts[0].docker.version()["Arch"])
         stack.callback(registry.close)
-        site = AppSite(hosts, registry, folder)
+        site = AppSite(hosts[: len(names)], registry, folder, hosts[len(names) :])
         site.form_swarm()
         site.set_up_workstation(stack.enter_context(pytest.MonkeyPatch.context()))
         yield site

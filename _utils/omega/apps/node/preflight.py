@@ -6,7 +6,7 @@ import glob
 import os
 import socket
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 from urllib.parse import quote
 
@@ -70,14 +70,17 @@ def inspect(version: AppVersion, is_import: bool = False) -> NodeReport:
     :param is_import: the app's original will be stopped, and its external volumes will be copied
     """
     has_original = bool(originals.read(version.name))
-    if has_original:
-        version = version.beside_original()
+    report = _inspect(version.beside_original() if has_original else version, is_import)
+    return replace(report, has_original=has_original)
+
+
+def _inspect(version: AppVersion, is_import: bool) -> NodeReport:
     app = App(version.name)
     installed = app.installed()
     fault = requirements.worst_fault(requirements.mounts_of(version), mount_health.TIMEOUT)
     if fault and fault.blocks_data and fault.state != mount_health.ABSENT:  # the other checks would hang or fail
         return NodeReport([f"{fault.message}; {fault.hint}"], installed=installed.id if installed else "")
-    replaced = _original_containers(version) if is_import else []
+    replaced = _original_containers(version, is_import)
     others = _other_containers(app, replaced)
     host_paths = [path for path in version.paths() if not within(path, app.folder)]
     hardware = _devices_and_volumes(version, is_import)
@@ -108,7 +111,6 @@ def inspect(version: AppVersion, is_import: bool = False) -> NodeReport:
         free=files.free_bytes(app.folder) + _interrupted_upload_size(app),
         memory=os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"),
         adopted=_adopted_volumes(version),
-        has_original=has_original,
     )
 
 
@@ -135,8 +137,9 @@ def _other_containers(app: App, replaced: list[dict[str, Any]]) -> list[dict[str
     return [item for item in others if item["Labels"].get(APP_LABEL) != app.name]
 
 
-def _original_containers(version: AppVersion) -> list[dict[str, Any]]:
-    return runtime.containers(f"{PROJECT_LABEL}={version.name}") if version.is_beside_original else []
+def _original_containers(version: AppVersion, is_import: bool) -> list[dict[str, Any]]:
+    """Return the containers that an import will stop before the app starts."""
+    return runtime.containers(f"{PROJECT_LABEL}={version.name}") if is_import and version.is_beside_original else []
 
 
 def _name_of(container: dict[str, Any]) -> str:

@@ -321,7 +321,6 @@ class AppDeployment:
         version = replace(version, forwards=routes.forwards)
         return replace(record, version=version, routes=AppRoutes(routes.labels, routes.extension))
 
-    def _notes(self, node: str, report: NodeReport, is_import: bool) -> Iterator[str]:
     def _read_taken_names(self) -> set[str]:
         """Return the names that others have now, and those of the other apps, even the ones about to be deployed."""
         swarm = read_swarm_with_new_apps(self.session)

@@ -8,7 +8,6 @@ from dataclasses import dataclass, field
 
 from omega.apps import mounts
 from omega.apps.node.importing.survey import Container, Mount, Original, PathFacts
-from omega.apps.node.storage import UNKNOWN_SIZE
 from omega.core.service_data import is_anonymous, is_system_path, within
 from rpiomega.apps.compose import Project
 
@@ -104,28 +103,25 @@ def choose_places(
     :param is_in_place: the app will run on the same machine
     """
     external = {volume["name"] for volume in project.model["volumes"].values() if volume.get("external")}
-    external |= {mount.volume for mount in others if not is_anonymous(mount.volume)}
+    external |= {mount.volume for mount in others if mount.volume and not is_anonymous(mount.volume)}
     written_as_such = {mounts.normalized(source) for source, _ in project.bind_mounts}
-    other_paths = [mount.path for mount in others if mount.path]
     secrets = file_mounts(project)
     paths = []
     for item in data:
-        is_large = is_in_place and (item.facts.size > LARGE or item.facts.size == UNKNOWN_SIZE)
-        if item.is_plain_volume:
-            if item.volume in external or (is_large and not is_anonymous(item.volume)):
-                item.place = EXTERNAL
-        elif not item.origin or (item.volume and item.volume in external):
+        stays = is_in_place and item.facts.size > LARGE and not is_anonymous(item.volume)
+        if not item.origin or item.volume in external or (item.is_plain_volume and stays):
             item.place = EXTERNAL
-        elif not all(user in secrets for user in item.users):
+        elif not item.is_plain_volume and not secrets.keys() >= set(item.users):
             paths.append(item)
-            is_shared = any(within(path, item.origin) for path in other_paths)
-            if is_large or is_shared or item.origin in written_as_such or not _is_in_project(item, original):
+            if stays or item.origin in written_as_such or not _is_projects_own(item, original, others):
                 item.place = HOST_PATH
     _keep_together(paths)
 
 
-def _is_in_project(item: DataPath, original: Original) -> bool:
-    """A link or a mount may lead from the project's folder to a disk."""
+def _is_projects_own(item: DataPath, original: Original, others: Collection[Mount]) -> bool:
+    """Others may mount a path in the project's folder, and a link or a mount may lead from there to a disk."""
+    if any(mount.path and within(mount.path, item.origin) for mount in others):
+        return False
     facts = item.facts
     is_disk = facts.is_share or (facts.disk != original.folder and within(facts.disk, original.folder))
     is_plain = facts.kind in ("file", "directory") and facts.real.endswith(item.origin.removeprefix(original.folder))

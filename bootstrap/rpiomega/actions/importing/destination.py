@@ -38,9 +38,9 @@ class Destination:
         if not self._is_in_place:
             paths += [VOLUMES, *(_path_of(item) for item in self._data() if item.place == HOST_PATH)]
         self._paths = cluster.query(node, survey.describe, paths, False)
-        self._former = {
-            item.name: cluster.query(node, proposals.for_departure, item.name).trees for item in self._group
-        }
+        self._former: list[Tree] = []  # what an interrupted import has installed
+        for candidate in self._group:
+            self._former += cluster.query(node, proposals.for_departure, candidate.name).trees
         self._copied: list[str] = []  # the host paths and volumes that an earlier `newcomer` brings
         self._problems: list[str] = []
         for item in self._data():
@@ -82,13 +82,12 @@ class Destination:
 
     def _is_external(self, item: DataPath) -> bool:
         """Whether no project of the group defines a volume, so that Compose would not create it."""
-        definitions = [
-            volume for owner in self._group if owner.project for volume in owner.project.model["volumes"].values()
-        ]
+        projects = [candidate.project for candidate in self._group if candidate.project]
+        definitions = [volume for project in projects for volume in project.model["volumes"].values()]
         return all(volume.get("external") for volume in definitions if volume["name"] == item.volume)
 
     def _is_leftover(self, path: str) -> bool:
-        return any(covered(path, trees) for trees in self._former.values())
+        return covered(path, self._former)
 
     def _is_used_by_an_app(self, path: str) -> bool:
         """An earlier import may have brought a shared path, whose copy on the node then counts."""
@@ -168,9 +167,8 @@ class Destination:
                 trees.append(Tree(place).without([f"{place}/{naming.KEPT_ON_DISK}", f"{place}/lost+found"]))
         leftovers = [tree for tree in trees if tree.path == real_folder or self._is_leftover(tree.path)]
         handover = candidate.original.handover
-        return Newcomer(
-            version, without_nested(transfers), trees, leftovers, answers=handover.answers if handover else []
-        )
+        answers = handover.answers if handover else []
+        return Newcomer(version, without_nested(transfers), trees, leftovers, answers=answers)
 
     def _new_place(self, item: DataPath) -> str:
         """Return the node's directory for a host path or an external volume; "" if another transfer has it."""

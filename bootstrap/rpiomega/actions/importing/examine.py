@@ -115,7 +115,10 @@ class Examination:
             candidate.files, project = fetch.fetch_project(self._mirror, original, others)
             candidate.problems += override.problems(original, project)
             candidate.notes += override.differences(original, project)
-            self._read_data(candidate, candidate.files, project)
+            self._read_data(candidate, project)
+            override.complete(candidate, candidate.files, project)
+            fetch.fetch_mounted(candidate.files, candidate.data)
+            fetch.fetch_contexts(candidate.files, project, candidate.data)
             candidate.project = project
         return candidate
 
@@ -135,27 +138,16 @@ class Examination:
             return False
         return self.cluster.query(handover.node, control.read_state, original.name) is not None
 
-    def _read_data(self, candidate: Candidate, files: fetch.ProjectFiles, project: Project) -> None:
+    def _read_data(self, candidate: Candidate, project: Project) -> None:
         original = candidate.original
         candidate.data = data.collect(original, project)
-        local = [item for item in candidate.data if item.origin]
-        may_be_copied = [item for item in local if item.is_plain_volume or within(item.origin, original.folder)]
-        exact = [item.origin for item in (may_be_copied if self.is_in_place else local)]
-        facts = self.cluster.call(self.host.name, survey.describe, exact, True)
-        others = [item.origin for item in local if item.origin not in exact]
-        facts |= self.cluster.query(self.host.name, survey.describe, others, False)
-        for item in local:
-            item.facts = facts[item.origin]
+        for item in candidate.data:
+            may_be_copied = not self.is_in_place or item.is_plain_volume or within(item.origin, original.folder)
+            if item.origin:
+                facts = self.cluster.call(self.host.name, survey.describe, [item.origin], may_be_copied)
+                item.facts = facts[item.origin]
         foreign = [mount for container in self._containers_except([original.name]) for mount in container.mounts]
         data.choose_places(candidate.data, original, project, foreign, self.is_in_place)
-
-        override.complete(candidate, files, project)
-        written = [item.origin for item in local if item.is_writable and not item.is_file]
-        for item in local:
-            is_data = any(within(item.origin, directory) for directory in written)
-            if item.place == data.IN_FOLDER and not item.volume and not is_data and item.origin not in files.places:
-                fetch.fetch_mounted(files, item.origin, item.is_writable, written)
-        fetch.fetch_contexts(files, project, [item.origin for item in local if item.is_writable])
 
     def _containers_except(self, projects: Collection[str]) -> list[Container]:
         others = [item for item in self.host.survey.projects if item.name not in projects]
@@ -236,8 +228,8 @@ class Examination:
         vars(silent).update(site=session.site, pool=session.pool, log_folder=session.log_folder)
         deployment = self.prepare(silent, candidate, DeploymentLock(candidate.name))
         candidate.record = deployment.facts.record
-        plan = deployment.name_plan
-        candidate.names = sorted({*names.own_names(plan.project, session.site.ingress.domain), plan.name} - {""})
+        domain = session.site.ingress.domain
+        candidate.names = [f"{name}.{domain or 'local'}" for name in names.likely_names(deployment.name_plan, domain)]
         for line in silent.lines:
             if line.startswith(("note: ", "warning: ", "without --dry-run")):
                 candidate.notes.append(line.removeprefix("note: "))

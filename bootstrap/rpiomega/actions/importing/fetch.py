@@ -17,6 +17,7 @@ from omega.apps.node.importing.survey import Original
 from omega.core import compose_file, files, units
 from omega.core.service_data import within
 from omega.plans.cluster import Cluster
+from rpiomega.actions.importing.data import IN_FOLDER, DataPath
 from rpiomega.apps import compose, inputs, sources
 from rpiomega.apps.compose import Project
 from rpiomega.errors import BadInput
@@ -205,22 +206,28 @@ def _profiles_of(created: Collection[str], complete: Project) -> list[str]:
     return sorted(chosen)
 
 
-def fetch_mounted(fetched: ProjectFiles, path: str, is_writable: bool, data: Collection[str]) -> None:
-    """Add a mounted file or directory without the paths of `data`, if it is small enough to be configuration."""
-    paths = fetched.mirror.fetch_tree(path, data, sources.MAX_SIZE) or []
-    if is_writable:
-        paths = [item for item in paths if b"\0" not in fetched.mirror.path_of(item).read_bytes()]
-        fetched.changing.update(paths)
-    fetched.add(paths)
+def fetch_mounted(fetched: ProjectFiles, data: Collection[DataPath]) -> None:
+    """Add the project's mounted configuration: small read-only paths, and small text files."""
+    written = [item.origin for item in data if item.origin and item.is_writable and not item.is_file]
+    for item in data:
+        is_data = item.volume or any(within(item.origin, directory) for directory in written)
+        if item.place != IN_FOLDER or is_data or item.origin in fetched.places:
+            continue
+        paths = fetched.mirror.fetch_tree(item.origin, written, sources.MAX_SIZE) or []
+        if item.is_writable:
+            paths = [path for path in paths if b"\0" not in fetched.mirror.path_of(path).read_bytes()]
+            fetched.changing.update(paths)
+        fetched.add(paths)
 
 
-def fetch_contexts(fetched: ProjectFiles, project: Project, data: Collection[str]) -> None:
-    """Add the build contexts of a project in the mirror, without the paths of `data`. Raise BadInput."""
+def fetch_contexts(fetched: ProjectFiles, project: Project, data: Collection[DataPath]) -> None:
+    """Add the build contexts of a project in the mirror, without what its containers write. Raise BadInput."""
+    written = [item.origin for item in data if item.is_writable and not item.is_file]
     mirror = fetched.mirror
     for name, service in project.services.items():
         build = service.get("build", {})
         if context := mirror.origin_of(build.get("context", "")):
-            paths = mirror.fetch_tree(context, data, MAX_CONTEXT)
+            paths = mirror.fetch_tree(context, written, MAX_CONTEXT)
             if paths is None and "image" not in service:
                 limits = f"{units.size(MAX_CONTEXT)}, or a file of more than {units.size(MAX_ANSWER)}"
                 raise BadInput(f"the build context of {name} has more than {limits}", "give it a folder of its own")

@@ -16,7 +16,7 @@ from omega.apps.node.importing.survey import UNHEALTHY, Container, Original
 from omega.core import image_names, units
 from rpiomega.actions.importing import data
 from rpiomega.actions.importing.candidate import Candidate
-from rpiomega.actions.importing.data import EXTERNAL, HOST_PATH, IN_FOLDER, DataPath
+from rpiomega.actions.importing.data import EXTERNAL, HOST_PATH, DataPath
 from rpiomega.actions.importing.fetch import ProjectFiles
 from rpiomega.apps.compose import Project
 
@@ -131,11 +131,11 @@ def _keep_volume(candidate: Candidate, files: ProjectFiles, item: DataPath, proj
     for key, volume in project.model["volumes"].items():
         if volume["name"] != item.volume or volume.get("external"):
             continue
+        directory = mounts.bound_directory(volume)
         if item.place == EXTERNAL and item.is_plain_volume:
             candidate.override.setdefault("volumes", {})[key] = {"name": item.volume, "external": True}
-        elif item.place in (IN_FOLDER, HOST_PATH) and not item.is_plain_volume:
-            if source := _source_for(item, files, mounts.bound_directory(volume)):
-                candidate.override.setdefault("volumes", {})[key] = {"driver_opts": {"device": source}}
+        elif item.place != EXTERNAL and directory and (source := _source_for(item, files, directory)):
+            candidate.override.setdefault("volumes", {})[key] = {"driver_opts": {"device": source}}
 
 
 def _keep_secret(

@@ -39,10 +39,7 @@ def import_projects(session: Session, request: ImportRequest) -> None:
     :raises SshError: a machine was lost; the same command goes on
     """
     session.require_swarm()
-    with (
-        _connected(session, request.host) as (cluster, host),
-        tempfile.TemporaryDirectory(prefix="rpiomega-") as scratch,
-    ):
+    with _connected(session, request.host) as (cluster, host), tempfile.TemporaryDirectory() as scratch:
         _require_projects(host, request.projects)
         session.say(f"reading the projects on {host.name}")
         examination = Examination(cluster, host, request, Path(scratch))
@@ -111,9 +108,8 @@ def _confirm(session: Session, host: OldHost, request: ImportRequest, groups: Se
     wanted = {name: effect for candidate in candidates for name, effect in candidate.permissions.items()}
     missing = {name: effect for name, effect in wanted.items() if name not in request.allow}
     if session.yes and not session.dry_run and missing and permissions.ALL not in request.allow:
-        raise BadInput(
-            f"the import {permissions.describe_missing(missing)}", "if you trust the projects, add --allow all"
-        )
+        hint = "if you trust the projects, add --allow all"
+        raise BadInput(f"the import {permissions.describe_missing(missing)}", hint)
     session.say(
         "",
         f"Each project is copied while it runs, then stopped on {host.name}, and started in the cluster.",
@@ -152,9 +148,8 @@ def _import_group(examination: Examination, group: Group) -> None:
     answered = copy.copy(session)  # the owner has seen the table
     answered.yes = True
     with contextlib.ExitStack() as stack:
-        locks = {
-            name: stack.enter_context(lock.hold(session, name, timeout)) for name in sorted(item.name for item in group)
-        }
+        names = sorted(candidate.name for candidate in group)
+        locks = {name: stack.enter_context(lock.hold(session, name, timeout)) for name in names}
         deployments = {}
         for candidate in group:
             _write_files(session, candidate)
@@ -198,19 +193,16 @@ def _finish(examination: Examination, candidate: Candidate, deployment: AppDeplo
     """Give a running app its record, supervisor and names. It has accepted writes, so a failure undoes nothing."""
     cluster = examination.cluster
     session = cluster.session
+    node = candidate.node
     handover = candidate.original.handover
     assert candidate.project
     try:
         if candidate.is_resumed and handover and not deployment.previous:
             version = deployment.facts.record.version
-            importing.require_same_answers(
-                cluster, candidate.node, version, handover.answers, examination.request.timeout
-            )
+            importing.require_same_answers(cluster, node, version, handover.answers, examination.request.timeout)
         deployment.run_imported()
         listing.remember(session, candidate.project)
         cluster.call(examination.host.name, originals.set_phase, [candidate.name], originals.FINISHED)
     except Failure as error:
-        error.add_note(
-            f"{candidate.node} has the newest data of {candidate.name}, and its original stays stopped: {AGAIN}"
-        )
+        error.add_note(f"{node} has the newest data of {candidate.name}, and its original stays stopped: {AGAIN}")
         raise
