@@ -16,7 +16,7 @@ from rpiomega.apps.proxy.container import Container
 from rpiomega.apps.proxy.recognition import TRAEFIK, Proxy
 from rpiomega.apps.proxy.route import Route
 
-_LOOPBACK = ("localhost", "127.0.0.1")
+_LOOPBACK = ("localhost", "127.0.0.1", "0.0.0.0")
 _DOCKER_HOST = ("host.docker.internal", "172.17.0.1")
 
 

@@ -14,10 +14,11 @@ from rpiomega.apps.proxy.route import Directive, Route, Upstream, descendants, n
 MAX_INCLUDE_DEPTH = 10
 _MAIN_FILES = ("/config/nginx/nginx.conf", "/etc/nginx/nginx.conf")  # the first one is SWAG's
 _DEFAULT_SITES = "/etc/nginx/conf.d/*.conf"
-# What the images' own nginx.conf includes: that of nginx, of Debian's, and of Nginx Proxy Manager.
+# What the images' own nginx.conf includes: that of nginx, of Debian's, of SWAG, and of Nginx Proxy Manager.
 _SITES = (
     _DEFAULT_SITES,
     "/etc/nginx/sites-enabled/*",
+    "/config/nginx/site-confs/*.conf",
     "/data/nginx/custom/http*.conf",
     "/data/nginx/proxy_host/*.conf",
     "/data/nginx/redirection_host/*.conf",
