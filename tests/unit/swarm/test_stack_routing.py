@@ -115,6 +115,12 @@ def test_labels_for_another_installation_are_adapted(routing):
     assert networks(routed) == [OWN_NETWORK]
 
 
+def test_the_label_that_hides_a_supervisor_from_the_owners_traefik_does_not_disable_its_routes(routing):
+    supervisor = spec({SUPERVISOR_LABEL: "shop", f"{ROUTER}.rule": "Host(`a.local`)"})
+    supervisor["TaskTemplate"]["ContainerSpec"] = {"Labels": routes.HIDDEN_CONTAINER}
+    assert routing().routed(supervisor)["Labels"]["traefik.enable"] == "true"
+
+
 def test_only_the_supervisors_at_home_share_a_network(routing):
     site = {**SITE, "nodes": {"vps": {"remote": True}}}
     at_home, remote = (spec({SUPERVISOR_LABEL: "shop"}, network="host") for _ in range(2))

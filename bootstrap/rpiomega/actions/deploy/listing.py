@@ -102,10 +102,6 @@ def with_answers(
     entry = entry_of(session, project)
     if not entry:
         return request
-    allowed = entry.allow
-    if previous and previous.source == project.origin:
-        # The record passes these on, but unlike --allow not to a public route that has become wider.
-        allowed = [key for key in allowed if key not in previous.permissions or key.startswith(OF_WORKSTATION)]
     # A move or a failover may have taken the app elsewhere.
     first_node = session.select_one(entry.node) if entry.node and not (previous or request.node) else ""
     return replace(
@@ -118,8 +114,15 @@ def with_answers(
         replicate=request.replicate or entry.replicate or "",
         update=request.update or entry.update or "",
         with_registry_auth=request.with_registry_auth or entry.with_registry_auth,
-        allow=(*request.allow, *allowed),
+        allow=(*request.allow, *_listed_permissions(project, entry, previous)),
     )
+
+
+def _listed_permissions(project: Project, entry: ListedApp, previous: DeploymentRecord | None) -> list[str]:
+    if not previous or previous.source != project.origin:
+        return entry.allow
+    # The record passes these on, but unlike --allow not to a public route that has become wider.
+    return [key for key in entry.allow if key not in previous.permissions or key.startswith(OF_WORKSTATION)]
 
 
 def digest(project: Project, entry: ListedApp) -> str:

@@ -103,13 +103,13 @@ def combined(found: Iterable[Route]) -> list[Route]:
             by_host.setdefault(hosts, []).append(replace(route, hosts=hosts))
     result: list[Route] = []
     for hosts, parts in by_host.items():
+        if any(part.upstream for part in parts):  # a second server with the name only redirects port 80, or refuses it
+            parts = [part for part in parts if part.upstream or part.is_partial]
         result += _of_one_host(parts) if hosts else dict.fromkeys(parts)
     return result
 
 
 def _of_one_host(parts: list[Route]) -> Iterator[Route]:
-    if any(part.upstream for part in parts):  # a second server with the name only redirects port 80, or refuses it
-        parts = [part for part in parts if part.upstream or part.is_partial]
     guard = max(part.guard for part in parts)
     users = max(part.users for part in parts)
     if not guard and any(part.users != users for part in parts):
