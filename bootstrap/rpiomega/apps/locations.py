@@ -17,7 +17,7 @@ from omega.apps.node.file_access import AppFile, Owner
 from omega.apps.records.record_store import AppRecord
 from omega.apps.version import AppVersion
 from omega.core.service_data import is_system_path, within
-from rpiomega.apps.app import place_in_folder
+from rpiomega.apps.places import place_in_folder
 from rpiomega.errors import BadInput
 
 # A directory in the app's folder -> how a Compose file begins the paths in it.
@@ -111,6 +111,11 @@ def locate(record: AppRecord, path: str, service: str = "") -> Location:
     return Location(file, services, users.pop() if len(users) == 1 else None, nested)
 
 
+def data_mounts(version: AppVersion) -> list[ServiceMount]:
+    """Return the mounts of all services, without those of the node's system and those in memory."""
+    return [mount for name in version.services for mount in mounts_of(version, name) if mount.source]
+
+
 def as_written(app: str, source: str) -> str:
     """Return a path of the node as the app's Compose file writes it, such as ./data."""
     folder = naming.folder_of(app)
@@ -119,6 +124,7 @@ def as_written(app: str, source: str) -> str:
     place = source.removeprefix(f"{folder}/")
     if place.startswith("files/"):
         place = unquote(place.removeprefix("files/"))
+    place = re.sub("^(parent/)+", lambda match: match[0].replace("parent", ".."), place)
     top, slash, rest = place.partition("/")
     return _PREFIXES.get(top, top) + slash + rest
 

@@ -17,14 +17,16 @@ from omega.apps.node.images.images import ImageFacts
 from omega.apps.node.preflight import NodeReport
 from omega.apps.records.in_progress import DeploymentProgress
 from omega.apps.records.record_store import AppRecord, AppRoutes
-from omega.apps.version import ONCE, AppVersion
-from omega.core import image_names, units
+from omega.apps.version import AppVersion
+from omega.core import image_names
 from omega.core.errors import Refused
 from omega.plans.deploy import (
     DeployFacts,
-    beside_shared_paths,
+    beside_neighbours,
     best_node,
     candidate_nodes,
+    check_neighbours,
+    find_neighbours,
     plan_deploy,
     read_removed,
     with_proposal,
@@ -41,7 +43,7 @@ from omega.plans.facts import (
 )
 from rpiomega.actions import replication
 from rpiomega.actions.build import Builds
-from rpiomega.actions.deploy import pins
+from rpiomega.actions.deploy import origins, pins
 from rpiomega.actions.deploy.cluster import SshCluster
 from rpiomega.actions.deploy.consent import PermissionRequest
 from rpiomega.actions.deploy.lock import DeploymentLock
@@ -51,7 +53,6 @@ from rpiomega.actions.overview import read_swarm_with_new_apps
 from rpiomega.apps import address, compose, ingress
 from rpiomega.apps import app as apps
 from rpiomega.apps.compose import OFF, Project
-from rpiomega.apps.locations import notation
 from rpiomega.apps.names import NamePlan
 
 
@@ -88,6 +89,7 @@ class DeployRequest:
     update: str = ""
     address: str = ""
     proxy: str = ""
+    ignore_missing: bool = False
     original: ImportedFrom | None = None
 
 
@@ -154,7 +156,7 @@ class AppDeployment:
             return False
         if not report.problems and not PendingUpload(self.converted, report).confirm(self.session, node):
             return False
-        cluster.say(*self._notes(node, report, bool(request.original)))
+        cluster.say(*(f"note: {note}" for note in self._notes(node, report, bool(request.original))))
         self.version = self._with_uses(node, report, request.original)
 
         phase = "building its images" if self.builds.users else "pulling its images"
@@ -164,8 +166,11 @@ class AppDeployment:
         if not admitted:
             return False
         record = admitted
-        self.lock.publish(replace(progress, phase="starting"))
         sources = self.converted.sources
+        # The table of an import says where its data comes from.
+        if not request.original and not origins.confirm(self.session, record, self.old, sources, report):
+            return False
+        self.lock.publish(replace(progress, phase="starting"))
         facts = DeployFacts(cluster.site, cluster.placement, record, self.previous, report, sources, self.started)
         facts = replace(facts, images=self._image_facts, new_data_path=request.new_data_path, retry=request.retry)
         facts = replace(facts, upload=functools.partial(send_files, self.session))
@@ -186,7 +191,7 @@ class AppDeployment:
 
     def run_imported(self) -> None:
         """Like `run`, for an app that an import has started. Nothing is undone, and its new names need not work."""
-        plan = plan_deploy(self.facts)
+        plan = plan_deploy(replace(self.facts, started=None))
         for operation in (*plan.operations, *plan.follow_up):
             try:
                 operation.run(self.cluster)
@@ -243,16 +248,18 @@ class AppDeployment:
         cluster = self.cluster
         has_grown = not self.old or memory.needed_by(self.version) > memory.needed_by(self.old)
         has_node = bool(cluster.placement.holder(self.project.name))
-        others = cluster.read_app_records() if has_grown or not has_node else {}
-        candidates = candidate_nodes(cluster.site, cluster.placement, self.version, requested, others)
+        others = cluster.read_app_records()
+        candidates = candidate_nodes(cluster.site, cluster.placement, self.version, requested)
         reports = cluster.query_all(candidates, preflight.inspect, self.version.without_settings(), is_import)
         for report in reports.values():
             report.problems.extend(PendingUpload(self.converted, report).problems())
 
+        neighbours = find_neighbours(cluster.site, cluster.placement, self.version, others)
         if not requested and not has_node:
-            reports = beside_shared_paths(cluster.site, cluster.placement, self.version, others, reports)
+            reports = beside_neighbours(self.project.name, neighbours, reports)
         demand = MemoryDemand.of(self.version, cluster.placement, others)
         node = best_node(cluster.site, cluster.placement, reports, demand)
+        cluster.warn(*check_neighbours(self.project.name, self.old, node, neighbours))
         if has_grown:
             cluster.warn(*demand.warnings(node, reports[node].memory))
         return node, reports[node]
@@ -271,7 +278,8 @@ class AppDeployment:
         built = self._build(node)
         logins |= manager_logins(self.cluster, {image_names.login_key(image) for image in built.values()})
         images = {name: resolved.pins.get(tag, tag) for name, tag in self.builds.unbuilt_images.items()}
-        version = replace(self.version, disks=report.disks, logins=logins).with_images(images | built, {})
+        version = replace(self.version, disks=report.disks, shares=report.shares, logins=logins)
+        version = version.with_images(images | built, {})
         self._image_facts = read_images(self.cluster, node, version, self.old)
         version = with_declared_volumes(version, self._image_facts, self.old)
         version = version.rejecting(self.old.rejected if self.old else ())
@@ -329,23 +337,10 @@ class AppDeployment:
         return hosts | {host_name(name) for name in {*swarm.apps, *swarm.stacks} - {self.project.name}}
 
     def _notes(self, node: str, report: NodeReport, is_import: bool) -> Iterator[str]:
-        sources = self.converted.sources
-        for note in self.project.notes:
-            yield f"note: {note}"
-        if is_import:  # its table says where the data comes from
+        yield from self.project.notes
+        yield from self.converted.notes
+        if is_import:  # it has checked the networks, and the other projects that define them come along
             return
-        for path in report.new_paths:
-            yield f"note: {path} does not exist on {node}, and starts as an empty directory"
-        for volume, original in report.adopted.items():
-            yield f"note: the app gets a copy of volume {volume}; {node} keeps the original as volume {original}"
-
-        directories = {path for path, file in self.version.files.items() if file.policy == ONCE}
-        if directories - set(report.files_to_send):
-            yield "note: the writable directories were copied once; the node's copies count (`rpiomega help files`)"
-        for path in sorted(sources.keys() & report.kept_files):
-            file = notation(self.project.name, f"{path}/FILE" if path in directories else path)
-            yield f"warning: your changes to {sources[path]!s} are not deployed; use `rpiomega edit {file}`, or `cp`"
-        for path in sorted(directories & set(report.files_to_send)):
-            size = units.size(self.converted.sizes.get(path, 0))
-            copy = notation(self.project.name, path)
-            yield f"note: {sources[path]!s} ({size}) is copied once; then `rpiomega cp` and `edit` reach it as {copy}"
+        for network in report.new_networks:
+            hint = "if another project defines it, or it is a macvlan, deploy or create that first"
+            yield f"{node} has no network {network}, so it is created as a plain bridge; {hint}"
