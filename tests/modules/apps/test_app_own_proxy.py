@@ -53,8 +53,12 @@ def test_import_asks_about_the_proxy_and_shows_both_answers(site):
     assert "network:proxy" not in replaced
     assert HASH not in replaced
 
-    kept = site.rpiomega("import", "pi1", "--dry-run", "--proxy", f"{site.subnet}.201").output
-    assert f"{site.subnet}.201" in kept
+    kept = site.rpiomega("import", "pi1", "blog", "--dry-run", "--proxy", f"{site.subnet}.201").output
+    assert "network:proxy" in kept
+    assert "blog.local" not in kept
+
+    site.master.run("docker kill front")  # its login still counts
+    assert "https://blog.local" in site.rpiomega("import", "pi1", "--dry-run", "--proxy=ingress").output
 
 
 def test_deploy_asks_about_a_traefik_in_the_same_file(site):
@@ -67,4 +71,4 @@ def test_deploy_asks_about_a_traefik_in_the_same_file(site):
 
     assert "--proxy" in app.deploy("--yes", code=2).output
     assert "serve https://notes.local" in app.deploy("--dry-run", "--proxy=ingress").output
-    assert "notes.local" not in app.deploy("--dry-run", f"--proxy={site.subnet}.202").output
+    assert "would serve" not in app.deploy("--dry-run", f"--proxy={site.subnet}.202").output

@@ -284,18 +284,26 @@ def named_services(project):
 def test_the_question_needs_a_terminal_and_the_ingress_then_gets_the_labels(load, session, monkeypatch):
     project = load(ONE_FILE)
     with pytest.raises(BadInput):
-        question.settle(session, project, "", False, {})
-    assert question.settle(session, project, "", True, {})[0].services.keys() == project.services.keys()
+        question.settle(session, project, "", {})
+    assert question.settle(session, project, "", {}, is_decided=True)[0].services.keys() == project.services.keys()
 
     stdin = io.StringIO("yes\ningress\n")
     stdin.isatty = lambda: True
     monkeypatch.setattr(sys, "stdin", stdin)
-    project, answer = question.settle(session, project, "", False, {})
+    project, answer = question.settle(session, project, "", {})
     assert (answer, sorted(project.services), project.model["volumes"]) == ("ingress", ["admin", "blog"], {})
     assert ingress.traefik_labels(project, "blog") == LABELS
     assert named_services(question.guard_logins(session, project, {})) == {"blog"}
     assert "admin" in "".join(session.warnings)
     assert compose.converted_problems(app.convert(project).version.to_text()) == []
+
+
+def test_a_proxy_at_its_own_address_keeps_its_ports_beside_a_named_service(load, session):
+    text = ONE_FILE.replace("image: blog,", "image: blog, x-ingress: {name: blog, port: 80},")
+    project, _ = question.settle(session, load(f"{text}x-address: 192.168.1.21"), "", {})
+    plan = names.plan_name(project, names.NameFacts(keeps_ingress_ports=question.keeps_ports(project)))
+    assert len(plan.project.services["traefik"]["ports"]) == 2
+    assert named_services(plan.project) == {"blog"}
 
 
 def test_the_overrides_of_an_import_mean_the_same_to_compose(load):
@@ -320,7 +328,7 @@ def test_the_overrides_of_an_import_mean_the_same_to_compose(load):
 def test_a_web_server_for_its_own_app_is_no_proxy(load, session, text, is_proxy):
     web = {"image": "nginx", "ports": ["80:80"], "volumes": ["./site.conf:/etc/nginx/conf.d/site.conf:ro"]}
     project = load(yaml.safe_dump({"services": {"web": web, "php": {"image": "php"}}}), **{"site.conf": text})
-    assert ("web" not in question.settle(session, project, "ingress", False, {})[0].services) == is_proxy
+    assert ("web" not in question.settle(session, project, "ingress", {})[0].services) == is_proxy
 
 
 def labelled(**labels):

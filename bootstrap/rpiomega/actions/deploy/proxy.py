@@ -56,10 +56,11 @@ def describe(takeover: Handover) -> list[str]:
 
 
 def settle(
-    session: Session, project: Project, answer: str, is_decided: bool, taken: Mapping[str, str]
+    session: Session, project: Project, answer: str, taken: Mapping[str, str], is_decided: bool = False
 ) -> tuple[Project, str]:
     """Return a project as the answer about its proxy leaves it, and that answer.
 
+    :param project: with the address that it will have, which counts as an answer
     :param answer: the value of --proxy, or ""
     :param is_decided: without an answer the proxy stays, because another option says where its ports go
     :param taken: {name without .local: its owner}
@@ -71,7 +72,7 @@ def settle(
         return project, answer
     proxy = proxies[0]
     takeover = handover.take_over(proxy, household)
-    if not answer and not is_decided:
+    if not (answer or project.address or is_decided):
         answer = ask(session, proxy, takeover)
     elif answer == INGRESS:
         session.say(f"the ingress replaces {proxy}:", *describe(takeover))
@@ -80,11 +81,20 @@ def settle(
         if routes.NETWORK in proxy.container.networks:
             cause = f"{proxy} would not reach its apps: the network {routes.NETWORK} belongs to the ingress"
             raise BadInput(cause, "give that network another name, in all projects that use it")
-        return _changed(session, project, handover.keep(proxy, household)), answer
+        plan = handover.keep(proxy, household)
+        if (answer or project.address) and routes.EXTENSION not in proxy.container.service:
+            plan.set(proxy.container, routes.EXTENSION, routes.NONE)  # a name would replace its ports
+        return _changed(session, project, plan), answer
     if len(project.services) == 1:
         hint = "`rpiomega import` moves the routes to their apps; or give each an x-ingress (`rpiomega help proxy`)"
         raise BadInput(f"nothing to deploy: {project.name} has only the proxy", hint)
     return _without(_changed(session, project, takeover), proxy.container.name), answer
+
+
+def keeps_ports(project: Project) -> bool:
+    """Return whether an app has the ports 80 and 443 at its address, as `settle` leaves a proxy that stays."""
+    unnamed = filter(ingress.declines_name, project.services.values())
+    return bool(project.address) and any(map(names.ingress_ports, unnamed))
 
 
 def guard_logins(session: Session, project: Project, recorded: Mapping[str, DeploymentRecord]) -> Project:

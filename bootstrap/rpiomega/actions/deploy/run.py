@@ -80,10 +80,10 @@ def prepare(
     if not _may_replace(session, swarm, name, record.source, previous):
         return None
 
-    if kind == APP:
-        project, request = _settle_proxy(session, swarm, project, request, recorded)
     project = replace(project, replicate=request.replicate or project.replicate)
     project = replace(project, address=address.choose(request.address, project.address, previous_app))
+    if kind == APP:
+        project, request = _settle_proxy(session, swarm, project, request, recorded)
     name_plan = _plan_name(swarm, project, kind, request, previous)
     project = name_plan.project
 
@@ -247,14 +247,14 @@ def _settle_proxy(
         answer = proxy.INGRESS
     if site.ingress.address:
         is_on_worker = request.node in site.nodes and "manager" not in site.nodes[request.node].roles
-        has_address = bool(address.choose(request.address, project.address, previous))
-        is_decided = has_address or is_on_worker or bool(request.ingress or previous)
-        project, answer = proxy.settle(session, project, answer, is_decided, taken_names(swarm, project.name))
+        is_decided = is_on_worker or bool(request.ingress or previous)
+        project, answer = proxy.settle(session, project, answer, taken_names(swarm, project.name), is_decided)
         project = proxy.guard_logins(session, project, recorded)
     elif answer == proxy.INGRESS:
         raise BadInput("--proxy ingress needs an ingress", "set ingress.address in the site file, and apply")
     if answer not in ("", proxy.INGRESS):
         request = replace(request, address=answer)
+        project = replace(project, address=answer)
     return project, replace(request, proxy=answer)
 
 
@@ -282,7 +282,7 @@ def _plan_name(
         taken=taken_names(swarm, project.name),
         domain=site.ingress.domain,
         is_stack=kind == STACK,
-        keeps_ingress_ports=avoids_managers and option.name in ("", names.NONE),
+        keeps_ingress_ports=proxy.keeps_ports(project) or (avoids_managers and option.name in ("", names.NONE)),
         is_restricted=names.restriction_of(site),
     )
     return names.plan_name(project, facts)

@@ -99,7 +99,7 @@ class Examination:
         relevant = [item for item in pending if item.name in wanted or _is_in_use(item)]
         candidates = [self._read(original) for original in relevant]
         proxy = ProxyImport(self.cluster, self.host, self.request.proxy, self._deployed, self.is_in_place)
-        candidates, self.proxy_lines = proxy.settle(candidates, self._read_imported(), wanted)
+        candidates, self.proxy_lines = proxy.settle(candidates, self._read_others(relevant), wanted)
         for candidate in candidates:
             with _noting_problems(candidate):
                 self._write(candidate)
@@ -136,13 +136,14 @@ class Examination:
             candidate.project = project
         return candidate
 
-    def _read_imported(self) -> list[Candidate]:
-        """Return the originals of the earlier imports, as far as their files still exist."""
-        imported = [Candidate(original) for original in self.host.survey.projects if self.is_imported(original)]
-        for candidate in imported:
-            with _noting_problems(candidate):
-                _, candidate.project = fetch.fetch_project(self._mirror, candidate.original, [])
-        return imported
+    def _read_others(self, relevant: Collection[Original]) -> list[Candidate]:
+        """Return the projects of earlier imports, and a stopped proxy: its logins may be those of the candidates."""
+        others = [Candidate(original) for original in self.host.survey.projects if original not in relevant]
+        others = [other for other in others if other.is_proxy or self.is_imported(other.original)]
+        for other in others:
+            with _noting_problems(other):
+                _, other.project = fetch.fetch_project(self._mirror, other.original, [])
+        return others
 
     def _is_handed_over(self, original: Original) -> bool:
         handover = original.handover

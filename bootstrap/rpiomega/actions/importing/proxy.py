@@ -33,18 +33,18 @@ class ProxyImport:
     is_in_place: bool
 
     def settle(
-        self, candidates: list[Candidate], imported: Sequence[Candidate], wanted: Collection[str]
+        self, candidates: list[Candidate], others: Sequence[Candidate], wanted: Collection[str]
     ) -> tuple[list[Candidate], list[str]]:
         """Change the candidates as the answer says. Return those that remain, and the lines for the table.
 
-        :param imported: the projects of an earlier import. They still count as targets, and as users of a network
+        :param others: projects that stay as they are, but count as the proxy, its targets, or users of a network
         :param wanted: the names of the projects to import
         :raises BadInput: the answer is needed, and nobody can be asked
         """
         site = self.cluster.session.site
         if self.answer == question.INGRESS and not site.ingress.address:
             raise BadInput("--proxy ingress needs an ingress", "set ingress.address in the site file, and apply")
-        household = self._household([*candidates, *imported])
+        household = self._household([*candidates, *others])
         proxies = recognition.find(household.containers)
         if self.answer and not proxies:
             return candidates, ["", f"--proxy has no effect: no project on {self.host.name} has a known reverse proxy"]

@@ -90,6 +90,7 @@ def _require_projects(host: OldHost, names: Sequence[str]) -> None:
 def _describe_others(examination: Examination, candidates: Sequence[Candidate]) -> Iterator[str]:
     """Yield why the host's other projects are not in the table."""
     host = examination.host
+    listed = [candidate.name for candidate in candidates]
     if not host.survey.projects:
         yield f"{host.name} has no containers of a Compose project"
     for original in host.survey.projects:
@@ -97,7 +98,7 @@ def _describe_others(examination: Examination, candidates: Sequence[Candidate]) 
             yield f"warning: {original.name} was imported, but its original runs again; stop one of the two"
         elif examination.is_imported(original):
             yield f"{original.name} was imported earlier"
-        elif not examination.request.projects and all(item.name != original.name for item in candidates):
+        elif not examination.request.projects and not original.is_active and original.name not in listed:
             yield f"{original.name} does not run; to import it anyway, name it"
 
 
