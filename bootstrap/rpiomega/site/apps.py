@@ -35,6 +35,7 @@ class ListedApp(Section):
     )
     ingress: IngressName = Field("", description="As `--ingress`.")
     address: AppAddress = Field("", description="As `--address`.")
+    proxy: Literal["ingress"] | None = Field(None, description="As `--proxy`; a proxy that stays has an `address`.")
     replicate: Literal["auto", "manual", "off"] | None = Field(None, description="As `--replicate`.")
     update: Literal["auto", "off"] | None = Field(None, description="As `--update`.")
     with_registry_auth: bool = Field(False, description="As `--with-registry-auth`.")

@@ -23,7 +23,7 @@ from omega.plans.base import Plan
 from omega.plans.facts import read_stack_images
 from omega.plans.stack import deploy_stack
 from rpiomega.actions.build import Builds, always_pulls
-from rpiomega.actions.deploy import app, listing, lock, pins, records
+from rpiomega.actions.deploy import app, listing, lock, pins, proxy, records
 from rpiomega.actions.deploy.app import DeployRequest
 from rpiomega.actions.deploy.cluster import SshCluster
 from rpiomega.actions.deploy.consent import PermissionRequest
@@ -82,13 +82,15 @@ def prepare(
 
     project = replace(project, replicate=request.replicate or project.replicate)
     project = replace(project, address=address.choose(request.address, project.address, previous_app))
+    if kind == APP:
+        project, request = _settle_proxy(session, swarm, project, request, recorded)
     name_plan = _plan_name(swarm, project, kind, request, previous)
     project = name_plan.project
 
     compose.refuse(project, permissions.problems(project))  # before anything reads the files
     builds = Builds(session, project, request.pull, _forced_builds(project, request, previous))
     converted = stack.convert(project) if kind == STACK else convert_app(project, recorded_apps)
-    problems = [*ingress.problems(project, _taken_names(swarm, name)), *builds.problems, *converted.problems]
+    problems = [*ingress.problems(project, taken_names(swarm, name)), *builds.problems, *converted.problems]
     if project.address:
         problems += address.problems(session.site, name, project.address, recorded_apps)
     if project.address in session.site.network.dns:
@@ -110,6 +112,7 @@ def prepare(
     with _about(project):
         if isinstance(converted, Conversion):
             app_record = AppRecord(**vars(record), auto_update=auto_update, update_key=project.update)
+            app_record = replace(app_record, replaces_proxy=request.proxy == proxy.INGRESS)
             deployment = app.AppDeployment(cluster, project, converted, builds, previous_app, deployment_lock)
             is_accepted = deployment.prepare(app_record, request, problems, consent, name_plan)
             return deployment if is_accepted else None
@@ -181,12 +184,12 @@ def _may_replace(
     return session.yes or session.confirm(cause, hint) or session.dry_run
 
 
-def _taken_names(swarm: SwarmOverview, name: str) -> dict[str, str]:
-    """Return {host name without .local: its owner} of all names but those of the deployment `name`."""
+def taken_names(swarm: SwarmOverview, *own: str) -> dict[str, str]:
+    """Return {host name without .local: its owner} of all names but those of the `own` deployments."""
     site = swarm.site
     taken = {}
     for owner, service in swarm.services.items():
-        if service.state.stack != name:
+        if service.state.stack not in own:
             for host in service.state.hosts:
                 taken[host.removesuffix(".local")] = owner
     taken |= dict.fromkeys(site.nodes, "a node")
@@ -229,6 +232,32 @@ def _current_kind(name: str, swarm: SwarmOverview, previous: DeploymentRecord | 
     return ""
 
 
+def _settle_proxy(
+    session: Session,
+    swarm: SwarmOverview,
+    project: Project,
+    request: DeployRequest,
+    recorded: dict[str, DeploymentRecord],
+) -> tuple[Project, DeployRequest]:
+    """Return an app's project and request after the question about its own proxy, if it has one."""
+    site = session.site
+    previous = record_store.only_apps(recorded).get(project.name)
+    answer = request.proxy
+    if not answer and previous and previous.replaces_proxy:
+        answer = proxy.INGRESS
+    if site.ingress.address:
+        is_on_worker = request.node in site.nodes and "manager" not in site.nodes[request.node].roles
+        is_decided = is_on_worker or bool(request.ingress or previous)
+        project, answer = proxy.settle(session, project, answer, taken_names(swarm, project.name), is_decided)
+        project = proxy.guard_logins(session, project, recorded)
+    elif answer == proxy.INGRESS:
+        raise BadInput("--proxy ingress needs an ingress", "set ingress.address in the site file, and apply")
+    if answer not in ("", proxy.INGRESS):
+        request = replace(request, address=answer)
+        project = replace(project, address=answer)
+    return project, replace(request, proxy=answer)
+
+
 def _plan_name(
     swarm: SwarmOverview, project: Project, kind: str, request: DeployRequest, previous: DeploymentRecord | None
 ) -> names.NamePlan:
@@ -250,10 +279,10 @@ def _plan_name(
         option,
         remembered=previous.web_port if previous else None,
         pages=previous.pages if previous else {},
-        taken=_taken_names(swarm, project.name),
+        taken=taken_names(swarm, project.name),
         domain=site.ingress.domain,
         is_stack=kind == STACK,
-        keeps_ingress_ports=avoids_managers and option.name in ("", names.NONE),
+        keeps_ingress_ports=proxy.keeps_ports(project) or (avoids_managers and option.name in ("", names.NONE)),
         is_restricted=names.restriction_of(site),
     )
     return names.plan_name(project, facts)

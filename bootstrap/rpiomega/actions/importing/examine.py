@@ -27,6 +27,7 @@ from rpiomega.actions.deploy.lock import DeploymentLock
 from rpiomega.actions.importing import data, fetch, override
 from rpiomega.actions.importing.candidate import Candidate, OldHost
 from rpiomega.actions.importing.destination import Destination
+from rpiomega.actions.importing.proxy import ProxyImport
 from rpiomega.apps import names
 from rpiomega.apps.app import convert
 from rpiomega.apps.compose import Project
@@ -46,6 +47,7 @@ class ImportRequest:
     allow: tuple[str, ...] = ()
     with_registry_auth: bool = False
     timeout: int = 300
+    proxy: str = ""
 
 
 @dataclass
@@ -87,6 +89,7 @@ class Examination:
         self._deployed = cluster.read_records()
         self._load = Counter(map(cluster.placement.holder, cluster.placement.apps))  # apps on each node
         self.is_in_place = host.is_node and request.node in ("", host.name)
+        self.proxy_lines: list[str] = []  # after `find_groups`: what becomes of the owner's proxy
 
     def find_groups(self) -> list[Group]:
         """Return the projects to import, in the order of their import. Those of a group change over together."""
@@ -95,6 +98,8 @@ class Examination:
         # Elsewhere, a project that was not named comes along with those that need it.
         relevant = [item for item in pending if item.name in wanted or _is_in_use(item)]
         candidates = [self._read(original) for original in relevant]
+        proxy = ProxyImport(self.cluster, self.host, self.request.proxy, self._deployed, self.is_in_place)
+        candidates, self.proxy_lines = proxy.settle(candidates, self._read_others(relevant), wanted)
         for candidate in candidates:
             with _noting_problems(candidate):
                 self._write(candidate)
@@ -130,6 +135,15 @@ class Examination:
             fetch.fetch_contexts(candidate.files, project, candidate.data)
             candidate.project = project
         return candidate
+
+    def _read_others(self, relevant: Collection[Original]) -> list[Candidate]:
+        """Return the projects of earlier imports, and a stopped proxy: its logins may be those of the candidates."""
+        others = [Candidate(original) for original in self.host.survey.projects if original not in relevant]
+        others = [other for other in others if other.is_proxy or self.is_imported(other.original)]
+        for other in others:
+            with _noting_problems(other):
+                _, other.project = fetch.fetch_project(self._mirror, other.original, [])
+        return others
 
     def _is_handed_over(self, original: Original) -> bool:
         handover = original.handover
