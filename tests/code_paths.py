@@ -147,6 +147,7 @@ LONG_FILES = {
         "_utils/omega/names",
         "bootstrap/*/certificate.py",
     ],
+    "lab/test_own_proxy_lab.py": ["salt/firewall", "salt/keepalived", "_utils/omega/apps/node/address"],
     "lab/test_isolation.py": [
         "salt/firewall",
         "salt/reactor",

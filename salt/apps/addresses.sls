@@ -6,6 +6,7 @@
     omega.monitoring.exporter_port, omega.monitoring.deputy_port, omega.names.resolver_port] %}
 {% do ports.extend(omega.firewall.cluster_ports.tcp + omega.firewall.cluster_ports.udp) %}
 {% do ports.extend(omega.rest_server.ports.values()) %}
+{% do ports.extend(omega.ingress.ports.values()) %}
 {% if 'master' in roles %}
 {% do ports.extend(omega.registry.ports.values()) %}
 {% if omega.cache.packages %}{% do ports.append(omega.cache.packages_port) %}{% endif %}

@@ -64,6 +64,7 @@ firewall.ruleset:
         backup_ports: {{ omega.rest_server.ports | json }}
         pools: {{ pools | json }}
         ingress_address: {{ omega.ingress.address | json }}
+        ingress_ports: {{ omega.ingress.ports.values() | sort | join(', ') | json }}
         ingress_clients: {{ (private_networks if omega.ingress.address and 'manager' in roles else []) | json }}
         exporter_port: {{ omega.monitoring.exporter_port }}
         scraper: {{ (omega.nodes[omega.monitoring.node].address if omega.monitoring.node else '') | json }}

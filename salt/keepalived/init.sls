@@ -3,6 +3,7 @@
 {% from 'rpiomega/map.jinja' import omega, node, roles with context %}
 {% set address = omega.ingress.address %}
 {% set config = '/etc/rpiomega/keepalived.conf' %}
+{% set rules = '/etc/rpiomega/ingress-ports.nft' %}
 {% set probe = '/etc/rpiomega/ingress-responds' %}
 
 {% if address and 'manager' in roles %}
@@ -36,6 +37,29 @@ keepalived.packages:
     - cache_valid_time: 900
     - aggregate: True
 
+{#- The state `firewall` or `apps` has installed nft. #}
+keepalived.ports.files:
+  file.managed:
+    - names:
+      - {{ rules }}:
+        - source: salt://keepalived/files/ports.nft
+      - /etc/systemd/system/rpiomega-ingress-ports.service:
+        - source: salt://keepalived/files/ports.service
+    - template: jinja
+    - context: {{ {'address': address, 'ports': omega.ingress.ports, 'rules': rules} | json }}
+    - makedirs: True
+    - mode: '0644'
+    - require:
+      - ingress_address: keepalived.address
+
+keepalived.ports:
+  systemd_unit.running:
+    - name: rpiomega-ingress-ports
+    - enable: True
+    - reload: True
+    - watch:
+      - file: keepalived.ports.files
+
 keepalived.probe:
   file.managed:
     - name: {{ probe }}
@@ -55,6 +79,7 @@ keepalived.config:
         peers: {{ peers | json }}
         priority: {{ priority }}
         probe: {{ probe }}
+        port: {{ omega.ingress.ports.http }}
     - makedirs: True
     - mode: '0644'
     - require:
@@ -78,6 +103,7 @@ keepalived.service:
     - require:
       - pkg: keepalived.packages
       - file: keepalived.unit
+      - systemd_unit: keepalived.ports
     - watch:
       - file: keepalived.config
 {% elif salt['file.file_exists'](config) %}

@@ -106,6 +106,8 @@ ingress:
   dynamic_dir: /var/lib/rpiomega/ingress/dynamic
   # Ports on the loopback interface of Traefik's container. omega.core.routes has the same names.
   entry_points: {web: 8000, websecure: 8001, public-http: 8002, public: 8003}
+  # Those that Traefik publishes on its node; see salt/keepalived/files/ports.nft. omega.core.routes has the same.
+  ports: {http: 5488, https: 5489}
   acme_settings: /etc/rpiomega/acme.json
 
 # The resolver of the apps on each node at home. omega.apps.node.local_names has the same address and path.

@@ -109,7 +109,7 @@ def intruder_script(prefix, *arguments):
 
 def _candidates(cluster, node):
     sockets = [line.split() for line in cluster.on(node, "ss -Hltunp").splitlines()]
-    ports = {"tcp": set(), "udp": set()}
+    ports = {"tcp": {80, 443}, "udp": set()}  # the ingress has neither for these
     for protocol, _, _, _, local, _, *program in sockets:
         # A socket that is bound to the loopback or to the group of mDNS receives nothing at a node's address.
         if not local.startswith(("127.", "224.0.0.251:")) and not any(name in str(program) for name in SYSTEM_PROGRAMS):

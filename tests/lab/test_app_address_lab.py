@@ -245,9 +245,9 @@ def assert_servers_see_the_clients(cluster, node):
     assert f"\t{internet_client.ADDRESS}:" in cluster.on(node, f"docker exec {VPN}-server-1 wg show wg0 endpoints")
 
 
-def test_the_phone_reaches_a_private_app_through_each_manager_but_not_the_swarm(cluster, leased_address, phone):
+def test_the_phone_reaches_a_private_app_but_not_the_swarm(cluster, leased_address, phone):
     cluster.wait("DNS through the tunnel", lambda: resolves_laptop(cluster, phone, leased_address), 30)
-    for address in [cluster.ingress_address, cluster.address_of(VPN), *map(cluster.lab.node_address, MANAGERS)]:
+    for address in [cluster.ingress_address, cluster.address_of(VPN)]:
         cluster.wait(f"HTTPS at {address}", functools.partial(loads_page, phone, address), 30)
         scan = f"for port in 443 2377; do timeout 1 bash -c ': </dev/tcp/{address}/'$port && echo $port; done"
         assert engine.run(phone, scan, check=False) == "443"

@@ -66,9 +66,9 @@ class Apps(Cluster):
         path.write_text(yaml.safe_dump({"name": stack, "services": {"web": SERVICE | service}}))
         return self.rpiomega("deploy", str(path), "--kind", "stack", "--timeout", "60")
 
-    def headers(self, name, address=None):
+    def headers(self, name):
         """Wait until https://NAME responds; return the headers that the app has received."""
-        arguments = address or self.address, name, self.lab.ca_file
+        arguments = self.address, name, self.lab.ca_file
         return json.loads(self.wait(f"https://{name}", lambda: ingress.get(*arguments)))
 
     def wait_for_name(self, name):
@@ -95,8 +95,7 @@ def test_an_app_has_a_name_and_sees_the_clients_address(cluster):
     ports = [{"published": 8090, "target": 8000, "mode": "host"}]
     assert cluster.deploy_web("shop", ports=ports, **{"x-ingress": {"name": "shop", "port": 8000}}).returncode == 0
     cluster.wait_for_name("shop.local")
-    for address in (cluster.address, *map(cluster.lab.node_address, cluster.names)):
-        assert cluster.headers("shop.local", address)["X-Forwarded-For"] == cluster.lab.address(1)
+    assert cluster.headers("shop.local")["X-Forwarded-For"] == cluster.lab.address(1)
     assert len(cluster.holders()) == 1
 
 
@@ -168,7 +167,7 @@ def request_certificate(cluster, token, provider="exec"):
 
 def certificates(cluster):
     """Return the set of the certificates that the managers present for the domain."""
-    fetch = f"openssl s_client -connect 127.0.0.1:443 -servername {HOST_NAME} </dev/null 2>/dev/null | openssl x509"
+    fetch = f"openssl s_client -connect 127.0.0.1:5489 -servername {HOST_NAME} </dev/null 2>/dev/null | openssl x509"
     return {cluster.on(node, fetch) for node in cluster.names}
 
 
@@ -192,8 +191,8 @@ def test_a_deployed_app_gets_its_name_and_the_certificate_on_every_manager(clust
     assert done.returncode == 0
     root = tmp_path / "root.pem"
     root.write_text(cluster.on(cluster.master, pebble.PRINT_ROOT))
-    for address in map(cluster.lab.node_address, cluster.names):
-        cluster.wait(f"the app at {address}", functools.partial(ingress.get, address, HOST_NAME, root), 30)
+    cluster.wait("the app", functools.partial(ingress.get, cluster.address, HOST_NAME, root), 30)
+    cluster.wait("the same certificate on all managers", lambda: len(certificates(cluster)) == 1, 30)
     assert "rpiomega certificate" not in cluster.rpiomega("status").stdout
 
 

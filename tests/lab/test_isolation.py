@@ -107,14 +107,15 @@ def test_an_app_cannot_route_packets_through_its_supervisor(cluster):
 
 @pytest.mark.parametrize(("node", "attacker"), ATTACKERS)
 def test_a_container_reaches_no_port_of_the_cluster(cluster, node, attacker):
-    at_home = {"22/tcp", "80/tcp", "443/tcp"} if node == MASTER else set()
+    at_home = {"22/tcp"} if node == MASTER else set()
+    web = {"80/tcp", "443/tcp"} if node == MASTER else set()
     # A stack's task shares Traefik's bridge, and so reaches the dashboard's login also without the ingress.
     dashboard = {"5495/tcp"} if node == MASTER and attacker == "forum_web" else set()
-    for address, more in ((cluster.lab.node_address(MASTER), dashboard), (cluster.lab.address(ingress.HOST), set())):
+    for address, more in ((cluster.lab.node_address(MASTER), dashboard), (cluster.lab.address(ingress.HOST), web)):
         assert port_scan.open_ports_from(cluster, node, attacker, MASTER, address) == at_home | more
     worker = cluster.names[1]
     assert port_scan.open_ports_from(cluster, node, attacker, worker, cluster.lab.node_address(worker)) <= {"22/tcp"}
-    assert port_scan.open_ports_from(cluster, node, attacker, node, "172.17.0.1") <= {"22/tcp", "80/tcp", "443/tcp"}
+    assert port_scan.open_ports_from(cluster, node, attacker, node, "172.17.0.1") <= {"22/tcp"}
 
 
 def test_the_host_network_carries_no_consul_token(cluster):

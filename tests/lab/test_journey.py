@@ -357,14 +357,14 @@ def test_build_and_rollback(cluster):
     )
 
 
-def test_a_port_scan_finds_only_ssh_the_ingress_and_the_published_port(cluster):
+def test_a_port_scan_finds_only_ssh_and_the_published_port(cluster):
     """The scan also sends a VXLAN packet to each UDP port, 4789 included."""
     web = f"{household.PORT}/tcp"
     with_web = cluster.running("web") if "ipvs" in cluster.lab.limits else cluster.names
 
     def scan(node):
         ipv4, *ipv6 = port_scan.addresses(cluster, node)
-        always = {"22/tcp", "80/tcp", "443/tcp", *["8081/tcp"] * (node == MONITOR)}  # the app's port, on its node
+        always = {"22/tcp", *["8081/tcp"] * (node == MONITOR)}  # the app's port, on its node
         assert port_scan.open_ports(cluster, node, ipv4) == (always | {web} if node in with_web else always)
         wlan = [cluster.lab.wlan_address(node)] if cluster.lab.release == "trixie" else []
         for address in ipv6 + wlan:
@@ -378,7 +378,7 @@ def test_a_container_reaches_no_port_of_the_cluster(cluster):
     """The master has the registry by now. test_isolation.py has the other attacks."""
     for node in (MONITOR, MASTER):
         found = port_scan.open_ports_from(cluster, MONITOR, "household-api", node, cluster.lab.node_address(node))
-        assert found - {f"{household.PORT}/tcp", "8081/tcp"} == {"22/tcp", "80/tcp", "443/tcp"}
+        assert found - {f"{household.PORT}/tcp", "8081/tcp"} == {"22/tcp"}
 
 
 @needs_shop

@@ -18,6 +18,7 @@ SELF_SIGNED, ROUTED_HEADER = "rpiomega-self-signed@file", "X-Rpiomega-Routed"
 # Traefik's networks: for services that were created by hand, for the supervisors of apps, and one for each stack.
 NETWORK, APPS_NETWORK, STACK_NETWORK_PREFIX = "traefik-public", "rpiomega-apps", "rpiomega-route-"
 INGRESS_STACK = "rpiomega-ingress"  # `ingress.stack` in salt/rpiomega/defaults.yaml
+PUBLISHED_PORTS = {80: 5488, 443: 5489}  # Traefik's, on its node: `ingress.ports` in the same file
 HTTP, HTTPS = "web", "websecure"  # the entry points for clients at home or on a VPN
 ENTRY_POINTS = {HTTP: HTTP, HTTPS: HTTPS, "http": HTTP, "https": HTTPS, "web-secure": HTTPS, "secure": HTTPS}
 # The entry points for all other clients, each with its private counterpart; see salt/ingress/access.sls.

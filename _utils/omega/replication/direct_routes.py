@@ -161,6 +161,7 @@ def _pid_of(name: str) -> int:
 
 def _stand_in(spec: dict[str, Any]) -> dict[str, Any]:
     """Return the request for a container like the ContainerSpec of salt/ingress/files/compose.jinja."""
+    bindings = {f"{port}/tcp": [{"HostPort": str(published)}] for port, published in routes.PUBLISHED_PORTS.items()}
     return {
         "Image": spec["Image"],
         "Entrypoint": spec["Command"],
@@ -169,7 +170,7 @@ def _stand_in(spec: dict[str, Any]) -> dict[str, Any]:
         "HostConfig": {
             "Mounts": spec["Mounts"],
             "NetworkMode": "docker_gwbridge",  # as for a task; the firewall admits it to the dashboard
-            "PortBindings": {"80/tcp": [{"HostPort": "80"}], "443/tcp": [{"HostPort": "443"}]},
+            "PortBindings": bindings,
             "ReadonlyRootfs": True,
             "CapDrop": ["ALL"],
             "CapAdd": ["NET_BIND_SERVICE"],

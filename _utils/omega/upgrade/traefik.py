@@ -10,7 +10,7 @@ import contextlib
 import http.client
 from typing import Any
 
-from omega.core.routes import INGRESS_STACK
+from omega.core.routes import INGRESS_STACK, PUBLISHED_PORTS
 from omega.site import nodes as site_nodes
 from omega.swarm.api import Engine, SwarmError
 from omega.swarm.record import SwarmStore
@@ -31,7 +31,7 @@ def image_of(spec: dict[str, Any]) -> str:
 
 def responds(address: str) -> bool:
     """Return whether Traefik on a node passes the check that keepalived uses, too."""
-    with contextlib.closing(http.client.HTTPConnection(address, timeout=5)) as connection:
+    with contextlib.closing(http.client.HTTPConnection(address, PUBLISHED_PORTS[80], timeout=5)) as connection:
         try:
             connection.request("GET", "/ping")
             return connection.getresponse().status == http.HTTPStatus.OK

@@ -95,7 +95,7 @@ class NameFacts:
     :param remembered: the port that has the name now
     :param taken: {name without .local: its owner}
     :param domain: the site's
-    :param keeps_ingress_ports: it runs on a node without the ingress, where it can have the ports 80 and 443
+    :param keeps_ingress_ports: it gets a name and keeps the ports 80 and 443, as on a worker
     """
 
     option: NameOption = NameOption()
@@ -131,6 +131,8 @@ class NamePlan:
 def plan_name(project: Project, facts: NameFacts) -> NamePlan:
     """Return how a project gets its name, in a site with an ingress. Raise BadInput if it needs one, and cannot."""
     option = facts.option
+    if option.name == NONE or _is_web_server_at_own_address(project, facts):
+        return NamePlan(project)
     name = option.name or host_name(project.name)
     candidates = _candidates(project, facts)
     displaced = []  # without a name, nothing would reach these
@@ -139,15 +141,16 @@ def plan_name(project: Project, facts: NameFacts) -> NamePlan:
         displaced = [item for item in unrouted if item.published in INGRESS_PORTS]
         project = _without_ingress_ports(project)
 
-    if option.name == NONE:
-        if displaced:
-            hint = "add `--ingress NAME`, publish another port, or choose a worker with --node"
-            raise BadInput("ports 80 and 443 of the managers belong to the ingress", hint)
-        return NamePlan(project)
     own = own_names(project, facts.domain)
     if name in own or (own and not option.name):
         return NamePlan(project)
     return _plan_route(project, facts, name, candidates, displaced)
+
+
+def _is_web_server_at_own_address(project: Project, facts: NameFacts) -> bool:
+    """Return whether an app without a route publishes 80 or 443 at its address, to which its name resolves."""
+    has_route = facts.option.name or facts.remembered or own_names(project, facts.domain)
+    return bool(project.address) and not has_route and any(map(ingress_ports, project.services.values()))
 
 
 def _plan_route(
@@ -199,7 +202,7 @@ def own_names(project: Project, domain: str) -> set[str]:
 
 
 def ingress_ports(service: dict[str, Any]) -> list[dict[str, Any]]:
-    """Return the entries of a service's `ports` that the ingress has on the managers."""
+    """Return the entries of a service's `ports` that a name replaces."""
     return [port for port in _tcp_ports(service) if _published(port) in INGRESS_PORTS]
 
 
@@ -281,7 +284,8 @@ def _without_ingress_ports(project: Project) -> Project:
     for key, service in model["services"].items():
         for port in ingress_ports(service):
             service["ports"].remove(port)
-            notes.append(f"service {key}: port {port['published']} is not published, since it belongs to the ingress")
+            change = f"service {key}: the ingress replaces port {port['published']}"
+            notes.append(f"{change}; to publish it, add `--ingress {NONE}`")
     return replace(project, model=model, notes=notes)
 
 

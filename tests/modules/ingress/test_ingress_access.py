@@ -27,6 +27,7 @@ from rpiomega_lab import ingress
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces need root")
 
 NODE = "192.168.1.10"
+INGRESS = "192.168.1.20"
 NODE_IPV6 = "2001:db8:0:1::10"
 HOME = "192.168.1.50"
 HOME_IPV6 = "2001:db8:0:1::50"
@@ -34,10 +35,11 @@ INTERNET = "198.18.1.50"
 INTERNET_IPV6 = "2001:db8:0:2::50"
 DOCKER_BRIDGE = "172.18.0.1"
 PRIVATE = [HOME, DOCKER_BRIDGE, "10.8.0.2", "100.64.0.2", "fd00:8::2"]
+PRIVATE_IPV4 = PRIVATE[:-1]
 SITE = {
     "cluster": "home",
     "nodes": {"pi1": {"address": NODE, "roles": ["master", "manager"]}},
-    "ingress": {"address": "192.168.1.20"},
+    "ingress": {"address": INGRESS},
 }
 NO_RESPONSE = 0
 PORT = 5495  # the dashboard's: one server plays it and all apps
@@ -48,6 +50,11 @@ def app(request, respond):
     return [" ".join(request.get("HTTP_X_FORWARDED_" + name, "") for name in ("FOR", "PROTO", "PORT")).encode()]
 make_server("", {PORT}, app).serve_forever()
 """
+# Traefik listens on port 80 of the node here, in place of its container.
+DOCKERS_RULE = f"""table ip nat {{ chain docker {{
+    type nat hook prerouting priority -100; tcp dport 5488 dnat to {NODE}:80; }}; }}
+"""
+DOCKER_PROXY = SERVER.replace(str(PORT), "5488")
 EXTENSION = [
     {"name": "vault", "port": PORT},
     {"name": "sensor", "port": PORT, "tls": False},
@@ -81,11 +88,11 @@ class Network:
     def on_node(self, *command):
         return ["ip", "netns", "exec", self.node, *command]
 
-    def get(self, client, url, *options):
+    def get(self, client, url, *options, target=""):
         """Return the status, and the redirection's target or the body, for a request from this address."""
         node = f"[{NODE_IPV6}]" if ":" in client else NODE
         command = ["ip", "netns", "exec", self.clients, "curl", "--silent", "--insecure", "--http1.1", "--noproxy", "*"]
-        command += ["--max-time", "30", "--interface", client, "--connect-to", f"::{node}:"]
+        command += ["--max-time", "30", "--interface", client, "--connect-to", f"::{target or node + ':'}"]
         command += ["--write-out", "%{stderr}%{http_code} %{redirect_url}", *options, url]
         done = subprocess.run(command, capture_output=True, text=True, check=False)
         status, _, location = done.stderr.partition(" ")
@@ -102,7 +109,10 @@ def ip(arguments):
 @pytest.fixture(scope="module")
 def network():
     network = Network()
-    addresses = {network.node: [NODE, NODE_IPV6], network.clients: [*PRIVATE, HOME_IPV6, INTERNET, INTERNET_IPV6]}
+    addresses = {
+        network.node: [NODE, INGRESS, NODE_IPV6],
+        network.clients: [*PRIVATE, HOME_IPV6, INTERNET, INTERNET_IPV6],
+    }
     with contextlib.ExitStack() as cleanup:
         for name in addresses:
             ip(f"netns add {name}")
@@ -245,18 +255,31 @@ def test_a_client_cannot_state_its_address_with_the_proxy_protocol(traefik):
 
 
 @pytest.mark.skipif(not shutil.which("nft"), reason="nftables is not installed")
-def test_only_private_clients_reach_docker_proxy(traefik, render):
-    """Traefik listens in the node's own namespace here, as docker-proxy does."""
+@pytest.mark.parametrize(("rule", "reached_by"), [(DOCKERS_RULE, [*PRIVATE_IPV4, INTERNET]), ("", PRIVATE_IPV4)])
+def test_only_the_ingress_address_leads_to_traefik(traefik, render, rule, reached_by):
+    """Without Docker's rule, a client would reach docker-proxy, and so count as private."""
     states, functions = render()
-    template = (formula_minion.ROOT / "salt/firewall/files/ruleset.nft").read_text()
-    context = states["firewall.ruleset"]["context"]
-    ruleset = functions["file.apply_template_on_contents"](template, "jinja", context, None, "base")
+    templates = {"firewall/files/ruleset.nft": "firewall.ruleset", "keepalived/files/ports.nft": None}
+    ruleset = rule
+    for path, state in templates.items():
+        context = states[state]["context"] if state else {"address": INGRESS, "ports": {"http": 5488, "https": 5489}}
+        template = (formula_minion.ROOT / "salt" / path).read_text()
+        ruleset += functions["file.apply_template_on_contents"](template, "jinja", context, None, "base")
     subprocess.run(traefik.on_node("nft", "--file", "-"), input=ruleset, text=True, check=True)
+
+    def answers(client, target):
+        options = ["--connect-timeout", "0.5"] if client == INTERNET and not rule else []
+        return traefik.get(client, "http://feed.local", *options, target=target)[1]
+
     try:
-        for url in ("http://feed.local", "https://feed.local"):
-            assert {traefik.status(client, url) for client in [*PRIVATE, HOME_IPV6]} == {200}
-            for client in (INTERNET, INTERNET_IPV6):
-                assert traefik.status(client, url, "--connect-timeout", "0.5") == NO_RESPONSE
+        with running(traefik.on_node(sys.executable, "-c", DOCKER_PROXY)):
+            until(lambda: answers(HOME, f"{INGRESS}:80"), 30, "the stand-in for docker-proxy")
+            seen = {client: answers(client, f"{INGRESS}:80") for client in [*PRIVATE_IPV4, INTERNET]}
+            assert [client for client, answer in seen.items() if answer] == reached_by
+            assert not rule or all(answer.startswith(client) for client, answer in seen.items())
+            for client, address in [(HOME, INGRESS), (HOME, NODE), (HOME_IPV6, f"[{NODE_IPV6}]")]:
+                direct = traefik.get(client, "http://feed.local", "--connect-timeout", "0.5", target=f"{address}:5488")
+                assert direct[0] == NO_RESPONSE
     finally:
         subprocess.run(traefik.on_node("nft", "flush", "ruleset"), check=True)
 

@@ -201,20 +201,6 @@ def test_a_route_that_cannot_work_is_refused(routing, labels, network):
         shop.check([shop.routed(spec({f"{ROUTER}.rule": "Host(`a.local`)", **labels}, network=network))], [])
 
 
-@pytest.mark.parametrize(
-    ("mode", "constraint", "is_refused"),
-    [
-        ("host", "node.role == manager", True),
-        ("ingress", "node.role == worker", True),
-        ("host", "node.role == worker", False),
-        ("host", "node.role!=manager", False),
-    ],
-)
-def test_a_port_of_the_ingress_is_available_only_on_workers(mode, constraint, is_refused):
-    traefik = publishing(SERVICE, "host", constraint)
-    assert bool(problems_of_creating(publishing("shop_web", mode, constraint), traefik)) == is_refused
-
-
 @pytest.mark.parametrize(("name", "mode"), [(SERVICE, "host"), ("shop_web", "ingress")])
 def test_a_service_that_another_manager_created_during_the_dry_run_does_not_conflict_with_itself(name, mode):
     service = publishing(name, mode, "node.role == manager")

@@ -12,9 +12,6 @@ import os
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
-from omega.core import constraints, routes
-from omega.swarm.stack import routing
-
 if TYPE_CHECKING:
     from omega.swarm.stack.files import Files
     from omega.swarm.stack.proxy import Mutation
@@ -152,11 +149,6 @@ def _key(port: dict[str, Any]) -> tuple[int, str]:
     return port["PublishedPort"], port.get("Protocol") or "tcp"
 
 
-def _avoids_managers(spec: dict[str, Any]) -> bool:
-    required, excluded = (constraints.values(spec, "node.role", operator) for operator in ("==", "!="))
-    return "worker" in required or "manager" in excluded
-
-
 def _specs_after(mutations: list[Mutation], services: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """Return the specs of all services that the swarm would have after the deployment."""
     replaced = {item.target for item in mutations if item.kind == "services" and item.verb != "create"}
@@ -178,13 +170,8 @@ def _port_conflicts(mutations: list[Mutation], services: list[dict[str, Any]]) -
             mode = port.get("PublishMode") or "ingress"
             name = spec.get("Name") or "?"
             for other, others_mode in publishers.get((number, protocol), []):
-                if other == routing.SERVICE and name in in_stack and (mode != "host" or not _avoids_managers(spec)):
-                    conflicts.append(
-                        f"service {name}: port {number}/{protocol} belongs to the ingress; replace it with "
-                        f"`{routes.EXTENSION}: {{name: NAME, port: {port.get('TargetPort')}}}`, or publish another"
-                    )
                 # Two services may publish the same port in host mode; the scheduler keeps them on different nodes.
-                elif {mode, others_mode} != {"host"} and {other, name} & in_stack:
+                if {mode, others_mode} != {"host"} and {other, name} & in_stack:
                     conflicts.append(
                         f"service {name}: port {number}/{protocol} is published by service {other}, too; publish "
                         "another"

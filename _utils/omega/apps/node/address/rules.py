@@ -15,7 +15,7 @@ from dataclasses import dataclass
 
 from omega.apps.node.address.claims import AddressClaim
 from omega.apps.node.address.interface import Interface
-from omega.core import process
+from omega.core import process, routes
 
 TABLE = "ip rpiomega_addresses"
 TIMEOUT = 30  # seconds
@@ -27,6 +27,7 @@ HOOKS = {
     "before_docker": "nat hook prerouting priority -105",
     "after_docker": "nat hook prerouting priority -95",
     "output": "nat hook output priority -105",
+    "output_after_docker": "nat hook output priority -95",
     "postrouting": "nat hook postrouting priority 95",
     "input": "filter hook input priority -5",
     "forward": "filter hook forward priority -5",
@@ -92,6 +93,9 @@ def _rules(claim: AddressClaim, node: NodeSettings, lan: Interface) -> Iterator[
             for bridge in _docker_bridges(lan):
                 yield f"input {bridge} {published} accept"
 
+    if node.ingress and node.is_manager:
+        for port in web_ports:
+            yield from _to_traefik(claim.address, int(port))
     if web_ports and node.relay:
         # The ingress sees the worker as the client, and so as a private one. Only the worker's neighbours may pass.
         to_ingress = f"ip daddr {claim.address} tcp dport {_set(web_ports)} dnat to {node.relay}"
@@ -116,6 +120,15 @@ def _rules(claim: AddressClaim, node: NodeSettings, lan: Interface) -> Iterator[
         yield f"input {new} ip saddr {subnet} udp dport {EPHEMERAL_PORTS} udp dport != {own} accept"
     yield f"input {new} reject"
     yield f"forward {new} ct status dnat reject"
+
+
+def _to_traefik(address: str, port: int) -> Iterator[str]:
+    """Yield the rules that lead a port to this node's Traefik. salt/keepalived/files/ports.nft explains them."""
+    published = routes.PUBLISHED_PORTS[port]
+    for chain in ("before_docker", "output"):
+        yield f"{chain} ip daddr {address} tcp dport {port} tcp dport set {published}"
+    for chain in ("after_docker", "output_after_docker"):
+        yield f"{chain} ip daddr {address} tcp dport {published} dnat to {address}:{published}"
 
 
 def _docker_bridges(lan: Interface) -> list[str]:

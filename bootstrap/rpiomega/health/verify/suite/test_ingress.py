@@ -2,12 +2,12 @@
 
 import pytest
 
-from omega.core import limits
+from omega.core import limits, routes
 
 SECONDS_PER_DAY = 86400
-HTTP_STATUS = """
+HTTP_STATUS = f"""
 import http.client, socket, sys
-connection = http.client.HTTPConnection("127.0.0.1", timeout=60)
+connection = http.client.HTTPConnection("127.0.0.1", {routes.PUBLISHED_PORTS[80]}, timeout=60)
 if sys.argv[3:]:
     connection.sock = socket.socket(socket.AF_UNIX)
     connection.sock.settimeout(60)
@@ -33,7 +33,7 @@ def test_traefik_responds_and_redirects_to_https(host, ingress):
         pytest.skip("the node is drained")
     for path, expected in (("/ping", "200"), ("/", "301")):
         status = host.run("python3 -I -c %s GET %s", HTTP_STATUS, path).stdout.strip()
-        assert status == expected, f"port 80 returns {status or 'nothing'} for {path}"
+        assert status == expected, f"Traefik returns {status or 'nothing'} for {path}"
 
 
 def test_traefik_can_only_read_the_docker_api(host, ingress):
@@ -52,7 +52,7 @@ def test_the_certificate_of_the_domain_is_valid_for_two_more_weeks(host, ingress
     if host.check_output("docker node inspect self --format '{{.Spec.Availability}}'") == "drain":
         pytest.skip("the node is drained")
     name = f"rpiomega-verify.{ingress['domain']}"
-    fetch = "timeout 60 openssl s_client -connect 127.0.0.1:443 -servername %s </dev/null"
+    fetch = f"timeout 60 openssl s_client -connect 127.0.0.1:{routes.PUBLISHED_PORTS[443]} -servername %s </dev/null"
     subject = host.run(f"{fetch} | openssl x509 -noout -checkhost %s", name, name).stdout
     assert "does match" in subject, f"Traefik has no certificate for *.{ingress['domain']}"
     expiry = host.run(f"{fetch} | openssl x509 -noout -checkend {limits.CERTIFICATE_DAYS * SECONDS_PER_DAY}", name)

@@ -17,7 +17,8 @@ def test_keepalived_runs_and_starts_at_boot(host, address):
     assert service.is_enabled, "rpiomega-keepalived is not enabled"
 
 
-@pytest.mark.hint("on the managers: sudo journalctl -u rpiomega-keepalived")
+@pytest.mark.hint("on the managers: sudo journalctl -u rpiomega-keepalived -u rpiomega-ingress-ports")
 def test_the_ingress_address_responds(host, address):
-    result = host.run("curl --silent --show-error --output /dev/null --max-time 30 %s", f"http://{address}/")
+    command = "curl --fail --silent --show-error --output /dev/null --max-time 30 %s"
+    result = host.run(command, f"http://{address}/ping")
     assert result.rc == 0, result.stderr.strip()

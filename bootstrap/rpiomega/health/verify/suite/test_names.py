@@ -44,9 +44,9 @@ def test_each_local_name_resolves_to_its_address(host, local_names):
 def test_each_local_name_has_a_valid_certificate(host, node, local_names):
     if host.check_output("docker node inspect self --format '{{.Spec.Availability}}'") == "drain":
         pytest.skip("the node is drained")
-    command = "curl -sS -o /dev/null --max-time 30 --cacert /etc/rpiomega/local-ca/root.pem --resolve %s %s"
+    command = "curl -sS -o /dev/null --max-time 30 --cacert /etc/rpiomega/local-ca/root.pem --connect-to %s %s"
     for name in local_names:
-        result = host.run(command, f"{name}:443:{node['address']}", f"https://{name}/")
+        result = host.run(command, f"::{node['address']}:{routes.PUBLISHED_PORTS[443]}", f"https://{name}/")
         assert result.rc == 0, f"{name}: {result.stderr.strip()}"
 
 

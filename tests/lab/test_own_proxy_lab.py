@@ -1,0 +1,137 @@
+"""The owner's proxy has ports 80 and 443 beside the ingress: under plain Compose, and as an app.
+
+The tests are steps, in their order.
+"""
+
+import functools
+import json
+import urllib.request
+
+import port_scan
+import pytest
+import yaml
+from lab_cluster import Cluster
+
+from rpiomega_lab import ingress
+from rpiomega_lab.engine import LabError
+
+pytestmark = pytest.mark.long
+PROXY_HOST, SHOP_HOST = 56, 57  # in the lab's network
+# Responds on the given ports with the client's address, as it sees it and as a proxy has stated it.
+SERVER = """\
+import http.server, json, sys, threading
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.send_response(200)
+        self.end_headers()
+        self.wfile.write(json.dumps([self.client_address[0], self.headers["X-Forwarded-For"]]).encode())
+for port in sys.argv[1:]:
+    threading.Thread(target=http.server.ThreadingHTTPServer(("", int(port)), Handler).serve_forever).start()
+"""
+PROXY = {"image": "python:3-slim", "init": True, "command": ["python", "-c", SERVER, "80", "443"]}
+PUBLISHED = {"ports": ["80:80", "443:443"]}
+SHOP = PROXY | {"x-ingress": {"name": "shop", "port": 80}}
+PING = "import sys, urllib.request; print(urllib.request.urlopen(f'http://{sys.argv[1]}/ping', timeout=9).read())"
+
+
+class Home(Cluster):
+    """Three managers with an ingress."""
+
+    @property
+    def address(self):
+        return self.lab.address(ingress.HOST)
+
+    def holder(self):
+        """Return the node that has the ingress address."""
+        (node,) = [node for node in self.names if self.on(node, f"ip address show to {self.address}")]
+        return node
+
+    def deploy_web(self, name, service, *options):
+        path = self.lab.folder / f"{name}.yml"
+        path.write_text(yaml.safe_dump({"name": name, "services": {"web": service}}))
+        self.must("deploy", str(path), *options)
+
+    def compose(self, node, service, command):
+        """Run plain Compose on a node, for the project `old`."""
+        project = json.dumps({"services": {"proxy": service}})
+        self.on(node, f"docker compose -p old -f - {command} <<'END'\n{project}\nEND")
+
+    def assert_proxy_answers(self, address):
+        for port in (80, 443):
+            answer = self.wait(f"the proxy at {address}:{port}", functools.partial(fetch, address, port), 30)
+            assert answer == [self.lab.address(1), None]
+
+    def assert_ingress_answers(self, address):
+        answer = self.wait("shop.local", lambda: ingress.get(address, "shop.local", self.lab.ca_file), 90)
+        assert json.loads(answer)[1] == self.lab.address(1)
+
+
+def fetch(address, port):
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    try:
+        with opener.open(f"http://{address}:{port}", timeout=5) as response:
+            return json.load(response)
+    except OSError as error:
+        raise LabError(str(error)) from None
+
+
+@pytest.fixture(scope="module")
+def cluster(restore_lab):
+    cluster = Home(restore_lab("managers"))
+    cluster.must("ca", "--out", str(cluster.lab.ca_file))
+    cluster.deploy_web("shop", SHOP, "--node", cluster.master, "--address", cluster.lab.address(SHOP_HOST))
+    return cluster
+
+
+@pytest.mark.parametrize("settings", [PUBLISHED, {"network_mode": "host"}], ids=["published", "host"])
+def test_traefik_starts_beside_a_proxy_under_plain_compose(cluster, settings):
+    for node in cluster.names:
+        cluster.compose(node, PROXY | settings, "up --detach")
+    for node in cluster.names:
+        cluster.on(node, "docker kill $(docker ps -q --filter name=rpiomega-ingress_traefik)")
+    for address in (cluster.address, cluster.lab.address(SHOP_HOST)):
+        cluster.assert_ingress_answers(address)
+    for node in cluster.names:
+        cluster.assert_proxy_answers(cluster.lab.node_address(node))
+
+
+def test_nodes_and_their_containers_reach_the_ingress(cluster):
+    places = [("", cluster.address), ("", cluster.lab.address(SHOP_HOST))]
+    for network in ("bridge", "docker_gwbridge"):
+        places += [(f"docker run --rm --network {network} python:3-slim", address) for _, address in places[:2]]
+    for node in {cluster.master, cluster.holder(), cluster.names[-1]}:
+        for prefix, address in places:
+            assert cluster.on(node, f'{prefix} python3 -c "{PING}" {address}') == "b'OK'", (node, prefix, address)
+
+
+def test_traefiks_own_ports_are_closed(cluster):
+    web = {"80/tcp", "443/tcp"}
+    holder = cluster.holder()
+    assert port_scan.open_ports(cluster, holder, cluster.address) == {"22/tcp", *web}
+    assert port_scan.open_ports(cluster, cluster.master, cluster.lab.address(SHOP_HOST)) == web
+    for node in cluster.names:
+        cluster.compose(node, PROXY, "down")
+    for node in cluster.names[:2]:
+        address = cluster.lab.node_address(node)
+        assert port_scan.open_ports(cluster, node, address) == {"22/tcp"}
+        assert port_scan.open_ports_from(cluster, cluster.master, "shop-web", node, address) == {"22/tcp"}
+    assert port_scan.open_ports_from(cluster, cluster.master, "shop-web", holder, cluster.address) == {"22/tcp", *web}
+
+
+def test_an_app_has_80_and_443_at_its_address_beside_the_ingress(cluster):
+    address = cluster.lab.address(PROXY_HOST)
+    cluster.deploy_web("proxy", PROXY | PUBLISHED, "--node", cluster.holder(), "--address", address)
+    cluster.assert_proxy_answers(address)
+    cluster.assert_ingress_answers(cluster.address)
+
+
+def test_an_app_has_80_and_443_at_its_nodes_address(cluster):
+    node = cluster.holder()
+    cluster.must("rm", "proxy", "--yes")
+    cluster.deploy_web("front", PROXY | PUBLISHED, "--node", node, "--ingress", "none")
+    cluster.assert_proxy_answers(cluster.lab.node_address(node))
+    cluster.assert_ingress_answers(cluster.address)
+
+
+def test_verify_accepts_the_ingress(cluster):
+    cluster.must("verify", cluster.holder(), "--only", "ingress or keepalived or names or firewall")
