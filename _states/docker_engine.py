@@ -2,7 +2,8 @@
 Install and configure the Docker Engine.
 
 A change that stops the engine takes a cluster-wide lock and waits until the swarm can spare the node. Managers
-therefore restart one at a time, even if states are applied to all nodes at once.
+therefore restart one at a time, even if states are applied to all nodes at once. The owner's containers are started
+again afterwards, also those without a restart policy.
 """
 
 import contextlib
@@ -11,7 +12,7 @@ import os
 
 from omega.consul import client, engine_lock
 from omega.core import apt, apt_rules, files
-from omega.docker import config, data
+from omega.docker import choice, config, data, unmanaged
 from omega.docker import engine as docker_engine
 from omega.docker import packages as docker_packages
 from omega.docker import settings as docker_settings
@@ -103,6 +104,7 @@ def configured(
     data_root="",
     defaults=None,
     swarm=None,
+    spare_pool=None,
     base_url=docker_engine.SOCKET,
 ):
     """
@@ -120,6 +122,7 @@ def configured(
         /var/lib/docker. The state fails if the current root has data
     :param defaults: settings that apply unless the site or the owner has others; log-driver and log-opts count as one
     :param swarm: whether the node joins a swarm, for the compatibility check; None skips that check
+    :param spare_pool: ``{base, size}``, which joins the default address pools while a network takes up all of the last
     :param base_url: the engine's socket
     :return: a state result; ``changes`` maps settings to ``{old, new}``, and ``engine`` to the action, such as "reload"
     """
@@ -127,6 +130,8 @@ def configured(
     site = dict(settings or {})
     shortcuts = {"registry-mirrors": mirrors, "insecure-registries": insecure_registries, "data-root": data_root}
     site.update({key: value for key, value in shortcuts.items() if value})
+    if spare_pool:
+        defaults = choice.with_spare_pool(defaults, spare_pool, __salt__["network.subnets"]())
     try:
         change = docker_settings.DockerSettings(name, site, DockerUnit(), defaults or {})
         if __opts__["test"] and change.program is None:
@@ -197,4 +202,10 @@ def _probe_engine():
 
 
 def _with_engine_lock(action, base_url=docker_engine.SOCKET):
-    return engine_lock.with_lock(__opts__["id"], action, lambda: client.from_salt(__opts__, __pillar__), base_url)
+    def restart():
+        containers = unmanaged.running(base_url)
+        problem = action()
+        not_started = unmanaged.start_again(containers, base_url)  # also after a rollback
+        return problem or "; ".join(not_started) or None
+
+    return engine_lock.with_lock(__opts__["id"], restart, lambda: client.from_salt(__opts__, __pillar__), base_url)

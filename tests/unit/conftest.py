@@ -33,6 +33,12 @@ def no_own_site(monkeypatch, tmp_path_factory):
     monkeypatch.setattr("rpiomega.site.selection.CHECKOUT_SITE", Path("/nonexistent"))
 
 
+@pytest.fixture(autouse=True)
+def no_login_by_init(monkeypatch):
+    """`rpiomega init` would log in to the addresses that a test has made up."""
+    monkeypatch.setattr("rpiomega.provision.workload.run_script", lambda *_: None)
+
+
 @dataclass
 class Server:
     """An sshd: `start` and `stop` it, `settings` to log in."""

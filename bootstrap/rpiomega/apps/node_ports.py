@@ -10,7 +10,7 @@ from typing import Any
 import yaml
 
 from rpiomega import paths
-from rpiomega.site import Site
+from rpiomega.site import Site, SiteNode
 
 CONSUL_DNS_PORT = 8600  # Consul's own default
 _PORT_KEY = re.compile(r"(\w+_)?ports?")
@@ -26,6 +26,26 @@ def in_use(site: Site) -> set[int]:
         if is_enabled.get(component, True):
             ports.update(_ports_in(settings, is_port=False))
     return ports
+
+
+def needed_on(site: Site, node: SiteNode) -> dict[str, str]:
+    """Return {a TCP port such as "5000/tcp": its purpose} for the cluster's programs on one node."""
+    is_master = node.name == site.master.name
+    has_ingress = "manager" in node.roles and site.ingress.address
+    is_needed = {
+        "cache": is_master and site.cache.packages,
+        "image_cache": is_master and site.cache.images,
+        "registry": is_master,
+        "ingress": has_ingress,
+        "rest_server": node.name == site.backup_node,
+        "monitoring": node.name == site.monitoring_node,
+    }
+    needed = {f"{CONSUL_DNS_PORT}/tcp": "consul"}
+    for component, settings in _defaults().items():
+        if is_needed.get(component, True):
+            label = "Salt, Swarm or Consul" if component == "firewall" else component
+            needed |= {f"{port}/tcp": label for port in _ports_in(settings, is_port=False)}
+    return needed
 
 
 @functools.cache

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import functools
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 
@@ -12,7 +14,7 @@ from pydantic import TypeAdapter, ValidationError
 from omega.core import authorized_keys, files
 from rpiomega.commands import options
 from rpiomega.errors import NodeError
-from rpiomega.provision import admins
+from rpiomega.provision import admins, workload
 from rpiomega.provision.scan import hosts as local_network
 from rpiomega.provision.scan.run import SshLogin, scan
 from rpiomega.remote.report import printable
@@ -64,7 +66,8 @@ def init(
     Write site.sls and a .gitignore, and make this the current site, which commands use in any folder.
 
     Without --host or --scan, scan the network and ask a few questions. The first board becomes the master; with three
-    or more boards, the first three become managers. No board is changed.
+    or more boards, the first three become managers. Names the containers that a board already runs. No board is
+    changed.
     """
     site_file = session.site_file
     if site_file.exists() and not force:
@@ -98,7 +101,7 @@ def init(
     if not session.site_option:
         selection.ignore_in_git(site_file.parent)
         selection.register(site.cluster, site_file, NAME_TAKEN_HINT)
-    _print_summary(session, site)
+    _print_summary(session, site, key)
 
 
 def _has_terminal() -> bool:
@@ -183,18 +186,32 @@ def _write(site_file: Path, text: str) -> Site:
     return site
 
 
-def _print_summary(session: Session, site: Site) -> None:
+def _print_workloads(session: Session, site: Site, key: Path | None) -> None:
+    """Print what the boards already run, and what `up` would refuse. `key`: the owner's public key."""
+    private_key = key.with_suffix("") if key and key.suffix == ".pub" else None
+    login = SshLogin(site.users.admin, private_key)
+    nodes = list(site.nodes.values())
+    with ThreadPoolExecutor(len(nodes)) as pool:
+        workloads = list(pool.map(functools.partial(workload.probe, login), nodes))
+    for node, found in zip(nodes, workloads, strict=True):
+        session.say(*workload.describe(site, node, found))
+        for cause, hint in workload.conflicts(site, node, found):
+            session.warn(f"warning: {cause}; {hint}")
+
+
+def _print_summary(session: Session, site: Site, key: Path | None) -> None:
     site_file = session.site_file
     click.echo(f"Wrote {site_file}:")
     for node in site.nodes.values():
         address = f"{node.host} -> {node.address}" if node.host else node.address
         click.echo(f"  {node.name:15}  {address}  {', '.join(node.roles)}")
-    for key in site.users.authorized_keys:
-        click.echo(f"Admin's SSH key: {authorized_keys.label(key)}")
+    for authorized in site.users.authorized_keys:
+        click.echo(f"Admin's SSH key: {authorized_keys.label(authorized)}")
     if not site.users.authorized_keys:
         click.echo("No public key was found in ~/.ssh: add yours to users.authorized_keys.")
     if not site.network.manage:
         click.echo("Reserve these addresses in your router's DHCP settings: they must not change.")
+    _print_workloads(session, site, key)
     if not session.site_option:
         click.echo(f"{site.cluster} is now the current site: commands use it in any folder.")
     click.echo(f"Next: review {site_file}, then run `rpiomega up{session.site_option} --reboot`")

@@ -23,7 +23,8 @@ from rpiomega.node.steps.minion import Minion
 from rpiomega.node.steps.salt import InstallSalt
 from rpiomega.node.steps.sources import ConfigureSources
 from rpiomega.node.steps.veth import UnmanageVeth
-from rpiomega.provision import firewall, keys, prepare, salt_builds, static_address, upload
+from rpiomega.node.steps.workload import start_containers
+from rpiomega.provision import firewall, keys, prepare, salt_builds, static_address, upload, workload
 from rpiomega.provision.preflight import Preflight, warn_about_memory, warn_about_pool
 from rpiomega.provision.reboot import reboot
 from rpiomega.provision.salt_builds import Builders, SaltBuildCache
@@ -134,6 +135,7 @@ class Bootstrap:
         if reasons and self.options.reboot and not self.session.dry_run:
             row.start("reboot")
             remote = reboot(remote, node, static)
+            self._start_containers(remote, row)
             row.notes.remove(f"reboot needed {reasons}")
             row.notes.append(f"rebooted {reasons}")
             Node(remote, row.event).step(Cmdline(), dry_run=True)  # adds a note if the flags have had no effect
@@ -165,8 +167,15 @@ class Bootstrap:
             raise NodeError("the set-up of this instance was interrupted", f"rpiomega cloud up {node.name}")
         if membership:
             warn_about_memory(self.session, node.name, membership)
+            self.session.warn(*workload.describe(self.site, node, membership.workload))
         if node is self.site.master and membership:
             warn_about_pool(self.session, membership)
+
+    def _start_containers(self, remote: Remote, row: Row) -> None:
+        """Start the owner's containers that ran before the reboot: not all have a restart policy."""
+        membership = self.preflight.memberships.get(row.name)
+        if membership and membership.workload.containers:
+            row.notes += Node(remote, row.event).invoke(start_containers, membership.workload.containers)
 
     def _install_master(self, remote: Remote, row: Row, inventory: Inventory) -> str:
         """Install Salt, the formula and the site file, and start the master; return its fingerprint."""

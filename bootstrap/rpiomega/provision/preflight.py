@@ -18,7 +18,7 @@ from rpiomega.errors import NodeError, Refused, Stopped
 from rpiomega.health.doctor import system
 from rpiomega.node.mark import Mark
 from rpiomega.node.steps.membership import Membership, read_membership
-from rpiomega.provision import admins, firewall
+from rpiomega.provision import admins, firewall, workload
 from rpiomega.remote import reach
 from rpiomega.remote.node import Node
 from rpiomega.remote.session import Session
@@ -192,7 +192,8 @@ def refusals(
             if not fingerprint and _moved(site, data):
                 hint = MOVED_ROLE_HINT
             refuse(name, cause, hint, site_wide=name == site.master.name)
-        for cause, hint in firewall.conflicts(site, name, data):
+        obstacles = [*firewall.conflicts(site, name, data), *workload.conflicts(site, site.nodes[name], data.workload)]
+        for cause, hint in obstacles:
             refuse(name, cause, hint, site_wide=name == site.master.name)
     return _new_addresses(site, found) | conflicts
 

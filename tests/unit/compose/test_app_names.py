@@ -162,6 +162,15 @@ def test_a_name_replaces_the_ports_of_the_ingress():
     assert plan(publishing("443:443", "80:3000"), is_stack=True).port == PAGE
 
 
+def test_a_proxy_keeps_80_and_443_without_a_name_or_at_its_own_address():
+    proxy = publishing("80:80", "443:443")
+    project = replace(plan(proxy, "none").project, address="192.168.1.80")
+    assert project.services["web"] == proxy
+    assert names.plan_name(project, names.NameFacts()) == names.NamePlan(project)
+    for facts in (names.NameFacts(names.NameOption("shop")), names.NameFacts(remembered=WebPort("web", 80))):
+        assert names.plan_name(project, facts).project.services["web"]["ports"] == []
+
+
 def test_the_page_on_port_80_comes_first(search):
     assert search(plan(publishing("8000:8000", "80:3000")), [WebPort("web", 8000), PAGE]).web_port == PAGE
 
@@ -195,7 +204,7 @@ def test_no_name_is_added(service, arguments):
     assert not result.candidates
 
 
-@pytest.mark.parametrize("option", ["none", "Shop.local", "shop:", "shop:70000", "pi"])
+@pytest.mark.parametrize("option", ["Shop.local", "shop:", "shop:70000", "pi"])
 def test_an_option_that_cannot_work_is_refused(option):
     with pytest.raises(BadInput):
         plan(publishing("80:80"), option, taken={"pi": "a node"})

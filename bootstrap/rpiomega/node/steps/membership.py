@@ -17,6 +17,7 @@ from rpiomega.node.network import links
 from rpiomega.node.steps import renumbering
 from rpiomega.node.steps.eviction import block_file
 from rpiomega.node.steps.machineid import in_swarm
+from rpiomega.node.steps.workload import Workload, read_workload
 
 ACCEPTED = "/etc/salt/pki/master/minions"
 # The secrets that the master cannot generate, below layout.SECRETS.
@@ -35,7 +36,8 @@ class Membership:
     unknown; `source`: the address from which it connects to the peer, "" if unknown; `memory_mb`: MiB, 0
     if unknown; `formula_version`: the version of rpiomega whose formula it has as a master; `evicted`: the names that
     it blocks as a master; `secrets`: the result of `provided_secrets`; `is_renumbering`: as a master, whether
-    `rpiomega up` has begun to change the nodes' addresses, and has not finished.
+    `rpiomega up` has begun to change the nodes' addresses, and has not finished; `workload`: what the owner runs on a
+    board that is not in the cluster yet.
     """
 
     start: list[str]
@@ -55,6 +57,7 @@ class Membership:
     evicted: list[str] = field(default_factory=list)
     secrets: list[str] = field(default_factory=list)
     is_renumbering: bool = False
+    workload: Workload = field(default_factory=Workload)
 
 
 def provided_secrets(board: Board) -> list[str]:
@@ -94,6 +97,7 @@ def read_membership(board: Board, peer: str = "") -> Membership:
         ssh=links.ssh_connection(),
         source=links.source_address(peer) if peer else "",
         memory_mb=system.memory_mb(),
+        workload=read_workload(board),
     )
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 import re
+import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass, field
@@ -139,10 +140,10 @@ def _merge_boards(discovered: list[ScannedHost]) -> list[ScannedHost]:
     return sorted(boards.values(), key=lambda host: ipaddress.ip_address(host.address))
 
 
-def _gather_facts(host: ScannedHost, login: SshLogin, site: Site | None = None) -> None:
-    """Log in with the owner's key and fill in the host's model, operating system and node name."""
+def run_script(address: str, login: SshLogin, script: str) -> subprocess.CompletedProcess[str] | None:
+    """Log in with the owner's key, and run a shell script that reads facts. Return None if the host does not answer."""
     command = ["ssh", "-T", "-p", str(login.port), "-l", login.user]
-    config = ssh_config.effective([*command, "--", host.address])
+    config = ssh_config.effective([*command, "--", address])
     options = {
         **ssh_config.overrides(config),
         **ssh_config.NO_MULTIPLEXING,
@@ -158,10 +159,17 @@ def _gather_facts(host: ScannedHost, login: SshLogin, site: Site | None = None) 
         command += ["-o", f"{key}={value}"]
     if login.identity:
         command += ["-i", str(login.identity), "-o", "IdentitiesOnly=yes"]
-    command += ["--", host.address, FACTS_SCRIPT]
+    command += ["--", address, script]
     try:
-        process = boundary.run(command, ssh_config.environment([config]), host.address, FACTS_TIMEOUT, MAX_FACTS_BYTES)
+        return boundary.run(command, ssh_config.environment([config]), address, FACTS_TIMEOUT, MAX_FACTS_BYTES)
     except (OSError, NodeError):
+        return None
+
+
+def _gather_facts(host: ScannedHost, login: SshLogin, site: Site | None = None) -> None:
+    """Fill in the host's model, operating system and node name."""
+    process = run_script(host.address, login, FACTS_SCRIPT)
+    if not process:
         host.login = "no answer"
         return
     if process.returncode:
