@@ -357,15 +357,18 @@ def test_build_and_rollback(cluster):
     )
 
 
-def test_a_port_scan_finds_only_ssh_and_the_published_port(cluster):
+def test_a_port_scan_finds_only_ssh_the_ingress_and_the_published_port(cluster):
     """The scan also sends a VXLAN packet to each UDP port, 4789 included."""
     web = f"{household.PORT}/tcp"
     with_web = cluster.running("web") if "ipvs" in cluster.lab.limits else cluster.names
+    ingress_address = cluster.lab.address(ingress.HOST)
 
     def scan(node):
         ipv4, *ipv6 = port_scan.addresses(cluster, node)
         always = {"22/tcp", *["8081/tcp"] * (node == MONITOR)}  # the app's port, on its node
         assert port_scan.open_ports(cluster, node, ipv4) == (always | {web} if node in with_web else always)
+        if cluster.on(node, f"ip address show to {ingress_address}"):
+            assert port_scan.open_ports(cluster, node, ingress_address) - always - {web} == {"80/tcp", "443/tcp"}
         wlan = [cluster.lab.wlan_address(node)] if cluster.lab.release == "trixie" else []
         for address in ipv6 + wlan:
             assert {"22/tcp"} <= port_scan.open_ports(cluster, node, address) <= always | {web}

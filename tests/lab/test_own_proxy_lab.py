@@ -108,7 +108,8 @@ def test_traefiks_own_ports_are_closed(cluster):
     web = {"80/tcp", "443/tcp"}
     holder = cluster.holder()
     assert port_scan.open_ports(cluster, holder, cluster.address) == {"22/tcp", *web}
-    assert port_scan.open_ports(cluster, cluster.master, cluster.lab.address(SHOP_HOST)) == web
+    shop = cluster.lab.address(SHOP_HOST)
+    assert [port for port in (80, 443, 5488, 5489) if port_scan.connects(shop, port)] == [80, 443]
     for node in cluster.names:
         cluster.compose(node, PROXY, "down")
     for node in cluster.names[:2]:
