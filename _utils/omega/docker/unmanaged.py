@@ -6,10 +6,12 @@ import json
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
+from omega.apps.naming import APP_LABEL
 from omega.core import dockerd, process
 
 TIMEOUT = 180  # seconds; after a boot, the engine may still be starting
-_OWN_LABELS = ("rpiomega.", "com.docker.swarm.")
+# Not every label of rpiomega: an image's labels are the container's too, and the owner may set some.
+_CLUSTER_LABELS = {APP_LABEL, "rpiomega.spec", "rpiomega.drill", "rpiomega.restore", dockerd.SERVICE_NAME}
 # Only the labels' keys: a value may be a proxy's password hash, and the output is logged.
 _FORMAT = (
     '{"name": {{json .Name}}, "started": {{json .State.StartedAt}}, "ports": {{json .NetworkSettings.Ports}},'
@@ -42,7 +44,7 @@ def parse(output: str) -> list[Container]:
     containers = []
     for entry in sorted(entries, key=lambda entry: entry["started"]):
         name = entry["name"].lstrip("/")
-        if name.startswith("rpiomega-") or any(key.startswith(_OWN_LABELS) for key in entry["labels"]):
+        if name.startswith("rpiomega-") or _CLUSTER_LABELS.intersection(entry["labels"]):
             continue
         ports = set()
         for target, bindings in (entry["ports"] or {}).items():

@@ -28,10 +28,10 @@ LISTEN 0      128    0.0.0.0:22   0.0.0.0:* users:(("sshd",pid=1,fd=6))
 LISTEN 0      4096   0.0.0.0:8080 0.0.0.0:* users:(("docker-proxy",pid=2,fd=7))
 LISTEN 0      4096         *:443        *:* users:(("caddy",pid=3,fd=7))
 {container("torrent", "3")}
-{container("blog-web-1", "1", "blog", 8080)}
+{container("blog-web-1", "1", "blog", 8080, "rpiomega.backup")}
 {container("shell", "2", auto_remove=True)}
 {container("shop-web-1", "4", "shop", 8081, "rpiomega.app")}
-{container("task", "5", label="com.docker.swarm.task.id")}
+{container("task", "5", label="com.docker.swarm.service.name")}
 live-restore=false
 network=blog_default
 172.18.0.0/16 dev br-0123456789ab proto kernel scope link src 172.18.0.1
