@@ -27,6 +27,8 @@ docker:
   log_defaults:
     log-driver: json-file
     log-opts: {max-size: 10m, max-file: '3'}
+  # For bridges, where a network from before rpiomega fills their usual pool. Docker's own pools do not include it.
+  spare_pool: 10.118.0.0/16
   # {code name: directory in Docker's repository}, for derivatives of Debian and Ubuntu.
   repository_of:
     bookworm: debian
@@ -106,6 +108,8 @@ ingress:
   dynamic_dir: /var/lib/rpiomega/ingress/dynamic
   # Ports on the loopback interface of Traefik's container. omega.core.routes has the same names.
   entry_points: {web: 8000, websecure: 8001, public-http: 8002, public: 8003}
+  # Those that Traefik publishes on its node; see salt/keepalived/files/ports.nft. omega.core.routes has the same.
+  ports: {http: 5488, https: 5489}
   acme_settings: /etc/rpiomega/acme.json
 
 # The resolver of the apps on each node at home. omega.apps.node.local_names has the same address and path.

@@ -25,6 +25,7 @@ NETWORK, APPS_NETWORK, STACK_NETWORK_PREFIX = "traefik-public", "rpiomega-apps",
 HIDDEN_CONTAINER = {"traefik.enable": "false"}
 ADDRESS_LABEL = "rpiomega.address"  # see omega.apps.naming
 INGRESS_STACK = "rpiomega-ingress"  # `ingress.stack` in salt/rpiomega/defaults.yaml
+PUBLISHED_PORTS = {80: 5488, 443: 5489}  # Traefik's, on its node: `ingress.ports` in the same file
 HTTP, HTTPS = "web", "websecure"  # the entry points for clients at home or on a VPN
 ENTRY_POINTS = {HTTP: HTTP, HTTPS: HTTPS, "http": HTTP, "https": HTTPS, "web-secure": HTTPS, "secure": HTTPS}
 # The entry points for all other clients, each with its private counterpart; see salt/ingress/access.sls.

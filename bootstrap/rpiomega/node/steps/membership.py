@@ -17,6 +17,7 @@ from rpiomega.node.network import links
 from rpiomega.node.steps import renumbering, site_files
 from rpiomega.node.steps.eviction import block_file
 from rpiomega.node.steps.machineid import in_swarm
+from rpiomega.node.steps.workload import Workload, read_workload
 
 ACCEPTED = "/etc/salt/pki/master/minions"
 # The secrets that the master cannot generate, below layout.SECRETS.
@@ -36,7 +37,8 @@ class Membership:
     if unknown; `formula_version`: the version of rpiomega whose formula it has as a master; `evicted`: the names that
     it blocks as a master; `secrets`: the result of `provided_secrets`; `is_renumbering`: as a master, whether
     `rpiomega up` has begun to change the nodes' addresses, and has not finished; `site_files`: name -> digest of
-    the owner's salt/ and pillar/ on a master.
+    the owner's salt/ and pillar/ on a master; `workload`: what the owner runs on a board that is not in the cluster
+    yet.
     """
 
     start: list[str]
@@ -57,6 +59,7 @@ class Membership:
     secrets: list[str] = field(default_factory=list)
     is_renumbering: bool = False
     site_files: dict[str, str] = field(default_factory=dict)
+    workload: Workload = field(default_factory=Workload)
 
 
 def provided_secrets(board: Board) -> list[str]:
@@ -97,6 +100,7 @@ def read_membership(board: Board, peer: str = "") -> Membership:
         ssh=links.ssh_connection(),
         source=links.source_address(peer) if peer else "",
         memory_mb=system.memory_mb(),
+        workload=read_workload(board),
     )
 
 
