@@ -106,6 +106,18 @@ def ensure_home_assistant(client: docker.DockerClient, report: Report) -> str:
     return _ensure(client, "home-assistant", RELEASES[0], parts, report, settings)
 
 
+def ensure_lived_in(client: docker.DockerClient, recipes: Path, report: Report) -> str:
+    """Return the tag of an image whose /srv/registry has WordPress, MariaDB, Gitea and nginx. Raise LabError.
+
+    :param recipes: the absolute path of tests/lab/lived_in_images
+    """
+    micromamba = shutil.which("micromamba")
+    if not micromamba:
+        raise LabError("the stand-in for Gitea is from conda-forge", "put micromamba into PATH")
+    parts = ["registry_images.py", str(recipes / "registry_lived_in.py"), micromamba]
+    return _ensure(client, "lived-in", RELEASES[0], parts, report, script=str(recipes / "provision-lived-in.sh"))
+
+
 def ensure_qemu(client: docker.DockerClient, release: str, report: Report) -> str:
     """Return the tag of the image with QEMU and the time server."""
     return _ensure(client, "qemu", release, [], report)
@@ -206,7 +218,7 @@ def _ensure(
     base = ensure_base(client, release, report, arch)
     report(f"building image {tag}")
     payload = {Path(name).name: (FILES / name).read_bytes() for name in names} | {"host-ca.pem": ca}
-    _provision(client, base, script, payload, settings | EMULATED_CPU.get(arch, {}), tag, report)
+    _provision(client, base, Path(script).name, payload, settings | EMULATED_CPU.get(arch, {}), tag, report)
     _remove_older(client, f"{REPOSITORY}:{kind}-{release}-", tag)
     return tag
 
