@@ -138,6 +138,11 @@ LONG_FILES = {
         "_utils/omega/monitoring",
         "bootstrap/*/health/dashboard/*.py",
     ],
+    "lab/test_import_home.py": [
+        "_utils/omega/apps/node/importing",
+        "_utils/omega/plans/importing.py",
+        "tests/lab/lived_in*",
+    ],
     "lab/test_ingress_lab.py": [
         "salt/acme",
         "salt/ingress",

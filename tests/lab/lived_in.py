@@ -139,14 +139,23 @@ def move_in(lab, node):
     print(f"{node} is lived in after {time.monotonic() - started:.0f} s")
 
 
-def _add_content(lab, node):
+def wait_for_programs(lab, node):
+    """Wait until WordPress reaches its database, Gitea answers, and the logger has subscribed."""
     address = lab.leased_address(node)
-
-    def wait(description, probe):
+    logs = "docker logs $(docker ps -q --filter label=com.docker.compose.service=logger)"
+    probes = {
+        "WordPress": lambda: writers.Blog().request(address, "GET", "/wp-admin/install.php"),
+        "Gitea": lambda: writers.Gitea().request(address, "GET", "/api/healthz"),
+        "the logger's subscription": lambda: "subscribed" in run(lab, node, logs, check=False),
+    }
+    for description, probe in probes.items():
         polling.until(probe, lab.timeout(START_TIMEOUT), description, writers.FAILURES)
 
+
+def _add_content(lab, node):
+    wait_for_programs(lab, node)
+    address = lab.leased_address(node)
     blog = writers.Blog()
-    wait("WordPress's installer", lambda: blog.request(address, "GET", "/wp-admin/install.php"))
     form = {"weblog_title": "Our home", "user_name": "owner", "admin_email": "owner@home.test", "pw_weak": "1"}
     form |= {"admin_password": PASSWORDS["blog"], "admin_password2": PASSWORDS["blog"]}
     _put_into_wordpress(lab, node, "wp-content/mu-plugins/comments.php", WELCOME_COMMENTS)
@@ -155,14 +164,9 @@ def _add_content(lab, node):
     blog.request(address, "GET", "/write-posts.php")
     run(lab, node, "docker exec wordpress rm write-posts.php")
 
-    gitea = writers.Gitea()
-    wait("Gitea", lambda: gitea.request(address, "GET", "/api/healthz"))
     user = f"--username owner --password {PASSWORDS['gitea']} --email owner@home.test --must-change-password=false"
     run(lab, node, f"docker exec --user git gitea gitea admin user create --admin {user}")
-    gitea.post_json(address, "/api/v1/user/repos", {"name": "notes", "auto_init": True})
-
-    wait("the logger's subscription", lambda: "subscribed" in run(lab, node, "docker logs logger-logger-1"))
-    wait("the proxy", lambda: writers.Photos().write(address, "") is None)
+    writers.Gitea().post_json(address, "/api/v1/user/repos", {"name": "notes", "auto_init": True})
 
 
 def _put_into_wordpress(lab, node, path, text):

@@ -94,9 +94,13 @@ class Gitea(WebApp):
 
     def listing(self, address):
         """Return a text with the repository's files and the titles of its issues."""
-        names = [file["name"] for file in json.loads(self.request(address, "GET", "/api/v1/repos/owner/notes/contents"))]
+        names = [
+            file["name"] for file in json.loads(self.request(address, "GET", "/api/v1/repos/owner/notes/contents"))
+        ]
         page = 1
-        while issues := json.loads(self.request(address, "GET", f"/api/v1/repos/owner/notes/issues?limit=50&page={page}")):
+        while issues := json.loads(
+            self.request(address, "GET", f"/api/v1/repos/owner/notes/issues?limit=50&page={page}")
+        ):
             names += [f"{issue['number']} {issue['title']}" for issue in issues]
             page += 1
         return "\n".join(names)
@@ -186,10 +190,13 @@ class Writer(threading.Thread):
 
 
 class Writers:
-    """A context in which all apps get writes. They are added to the JSON lines in the file `ledger` at its end."""
+    """A context in which all apps get writes. They are added to the JSON lines in the file `ledger` at its end.
 
-    def __init__(self, addresses, ledger):
-        self.writers = [Writer(app, addresses) for app in CLIENTS]
+    `front` is the future address of the proxy's routes.
+    """
+
+    def __init__(self, addresses, front, ledger):
+        self.writers = [Writer(app, [*addresses, front] if app == "gallery" else addresses) for app in CLIENTS]
         self.ledger = ledger
 
     def __enter__(self):

@@ -139,6 +139,18 @@ services:
     init: true
     volumes: [/mnt/photos:/photos]
 """
+# A project of plain Compose.
+DIARY = """\
+services:
+  main:
+    image: python:3-slim
+    command: python -m http.server -d /data 8000
+    init: true
+    restart: always
+    ports: ["8075:8000"]
+    volumes: [data:/data]
+volumes: {data: {}}
+"""
 ADD_PHOTO_DISK = """
 mkfs.ext4 -q /var/lib/photos.img 64M
 echo '/var/lib/photos.img /mnt/photos ext4 loop,nofail 0 2' >> /etc/fstab
@@ -563,6 +575,34 @@ def test_ps_logs_exec_and_ssh(cluster):
     other = cluster.running("web")[-1]
     assert attach("exec", "front", "web", "--node", other, stdin="exit 7") == (7, "")
     assert attach("ssh", other, "--", "hostname; exit 3") == (3, f"{other}\n")
+
+
+def test_a_compose_project_is_imported_in_place_and_exported(cluster):
+    """test_import_home.py has a whole home with real programs, other boards, and power cuts."""
+    folder = "/home/pi/diary"
+    write = "echo first > /data/day && chown 1234:99 /data/day && chmod 640 /data/day"
+    read = "stat -c '%u:%g %a' /data/day && cat /data/day"
+
+    def plain_compose(node, *arguments):
+        return cluster.on(node, f"cd {folder} && {remote.quote('docker', 'compose', *arguments)}")
+
+    remote.run(cluster.lab, MONITOR, f"mkdir {folder} && printf %s {remote.quote(DIARY)} > {folder}/compose.yaml")
+    try:
+        plain_compose(MONITOR, "up", "--detach")
+        plain_compose(MONITOR, "exec", "-T", "main", "sh", "-c", write)
+        cluster.must("import", f"pi@{cluster.lab.node_address(MONITOR)}", "diary", "--node", MONITOR, "--yes")
+        assert (cluster.lab.folder / "apps/diary/compose.yaml").read_text() == DIARY
+        cluster.must("exec", "diary", "main", "--", "sh", "-c", "echo second >> /data/day")
+        assert cluster.on(MONITOR, "cat /var/lib/docker/volumes/diary_data/_data/day") == "first"
+
+        cluster.must("export", "diary", f"pi@{cluster.lab.node_address(VICTIM)}:{folder}", "--yes")
+        plain_compose(VICTIM, "up", "--detach")
+        assert plain_compose(VICTIM, "exec", "-T", "main", "sh", "-c", read) == "1234:99 640\nfirst\nsecond"
+    finally:  # later steps expect no other app
+        cluster.rpiomega("rm", "diary", "--volumes", "--yes")
+        for node in (MONITOR, VICTIM):
+            cluster.on(node, f"cd {folder} && docker compose down --volumes && rm -r {folder}", check=False)
+    assert "diary" not in yaml.safe_load(cluster.lab.site_file.read_text())["rpiomega"].get("apps", {})
 
 
 @needs_programs
