@@ -46,6 +46,13 @@ MAX_POWER_CUT = 90  # seconds, if the command does not end sooner
 WRITTEN_APPS = ("blog", "gitea", "mqtt", "uploads")
 # The user nobody, without any capability, in a namespace in which the files of root are its own.
 AS_ORDINARY_USER = ["unshare", "--user", "--map-user=65534", "--map-group=65534"]
+# A kept lab has the export of an earlier run.
+EMPTY_THE_SPARE = f"""
+docker ps -aq | xargs -r docker rm --force --volumes
+docker network prune --force
+rm -rf {FOLDER}
+install -d -o pi -g pi {FOLDER}
+"""
 
 
 class Home(InstalledCluster):
@@ -433,15 +440,16 @@ def test_after_an_export_plain_compose_has_the_same_rows_and_files(imported):
     lab = imported.lab
     spare = imported.spare
     lived_in.install_docker(lab, spare)
+    lived_in.run(lab, spare, EMPTY_THE_SPARE)
     imported.wait_for_minions()
     services = imported.running()
     files = data.mounted_files(lab, services)
     rows = {app: data.rows(lab, services, app) for app in WRITTEN_APPS}
 
     for app in imported.apps:
-        Run(imported, "export", app, f"pi@{lab.leased_address(spare)}:{FOLDER}/{app}", "--yes").must_succeed()
+        Run(imported, "export", app, f"pi@{lab.leased_address(spare)}:{FOLDER}/{app}").must_succeed()
     try:
-        lived_in.run(lab, spare, "docker network inspect proxy > /dev/null || docker network create proxy")
+        lived_in.run(lab, spare, "docker network create proxy")  # as on the old board, no project defines it
         for app in imported.apps:
             lived_in.compose_up(lab, spare, f"{FOLDER}/{app}")
         lived_in.wait_for_programs(lab, spare)

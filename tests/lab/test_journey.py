@@ -595,7 +595,7 @@ def test_a_compose_project_is_imported_in_place_and_exported(cluster):
         cluster.must("exec", "diary", "main", "--", "sh", "-c", "echo second >> /data/day")
         assert cluster.on(MONITOR, "cat /var/lib/docker/volumes/diary_data/_data/day") == "first"
 
-        cluster.must("export", "diary", f"pi@{cluster.lab.node_address(VICTIM)}:{folder}", "--yes")
+        cluster.must("export", "diary", f"pi@{cluster.lab.node_address(VICTIM)}:{folder}")
         plain_compose(VICTIM, "up", "--detach")
         assert plain_compose(VICTIM, "exec", "-T", "main", "sh", "-c", read) == "1234:99 640\nfirst\nsecond"
     finally:  # later steps expect no other app
