@@ -35,7 +35,8 @@ mkdir -p /etc/apt/keyrings /etc/docker
 echo "deb [signed-by=/etc/apt/keyrings/docker.asc] {uri}/debian $VERSION_CODENAME stable" \\
     > /etc/apt/sources.list.d/docker.list
 echo '{daemon}' > /etc/docker/daemon.json
-apt="apt-get -qq -o Acquire::http::Proxy={apt_proxy} -o DPkg::Lock::Timeout=120 -o DPkg::Options::=--force-unsafe-io"
+apt="apt-get -qq -o DPkg::Lock::Timeout=120 -o DPkg::Options::=--force-unsafe-io"
+apt="$apt -o Acquire::http::Proxy={apt_proxy} -o Acquire::http::Proxy::{vendor}=DIRECT"
 $apt update
 $apt install -y --no-install-recommends docker-ce docker-ce-cli containerd.io docker-compose-plugin
 usermod -aG docker pi
@@ -110,7 +111,8 @@ def install_docker(lab, node):
     repository = vendor.repositories(engine.connect(), lab)["docker"]["repository"]
     mirror = registry.url(lab)
     daemon = {"registry-mirrors": [mirror], "insecure-registries": [mirror.removeprefix("http://")]}
-    run(lab, node, INSTALL_DOCKER.format(daemon=json.dumps(daemon), **repository, **cache.sources(lab)))
+    sources = repository | cache.sources(lab) | {"vendor": lab.address(vendor.HOST)}
+    run(lab, node, INSTALL_DOCKER.format(daemon=json.dumps(daemon), **sources))
 
 
 def compose_up(lab, node, folder):
