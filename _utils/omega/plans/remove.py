@@ -9,7 +9,7 @@ from omega.apps import naming, ownership
 from omega.apps.node import placement, release, storage
 from omega.apps.version import AppVersion
 from omega.core import units
-from omega.core.errors import Failure
+from omega.core.errors import Failure, Refused
 from omega.core.service_data import DISPOSABLE, VOLUME, Data, within
 from omega.plans.base import Operation, Plan
 from omega.plans.cluster import Cluster
@@ -27,7 +27,7 @@ class RemovalFacts:
     :param data: {node: its result of `storage.find`}
     :param copies: {node: its result of `storage.find_kept`}
     :param version: of an app that is deployed
-    :param neighbours: the other apps on its node
+    :param neighbours: the other apps on its node, also after its removal
     """
 
     name: str
@@ -47,11 +47,15 @@ def plan_removal(facts: RemovalFacts, with_data: bool, timeout: int) -> Plan:
 
     :param with_data: delete the app's folder or the stack's volumes, also if it was removed earlier
     :param timeout: seconds for the services to stop
+    :raises Refused: ``in_use``: another app mounts a part of the folder that would be deleted
     """
     name = facts.name
+    if with_data:
+        _require_unshared(name, facts.neighbours)
     plan = Plan(interrupt_hint="Run the same command again to finish the removal.")
     if facts.version:
         plan.notes += _warnings(facts.version, facts.neighbours, with_data)
+        plan.notes.append(f"to run it under plain Compose, first: rpiomega export {name} [HOST:]FOLDER")
     if facts.is_deployed:
         plan.operations.append(RemoveServices(name, facts.resources, timeout))
 
@@ -71,8 +75,16 @@ def plan_removal(facts: RemovalFacts, with_data: bool, timeout: int) -> Plan:
     for node, copies in sorted(facts.copies.items()):
         for copy in copies:
             kept.setdefault(copy, []).append(node)
-    plan.follow_up.append(ReportRemoval(name, kept, with_data))
+    plan.follow_up.append(ReportRemoval(name, kept, with_data, is_app=bool(facts.version)))
     return plan
+
+
+def _require_unshared(app: str, neighbours: list[AppVersion]) -> None:
+    for other in neighbours:
+        for path in other.paths():
+            if within(path, naming.folder_of(app)):
+                hint = f"omit --volumes, or first remove {other.name} or that mount"
+                raise Refused("in_use", f"{other.name} mounts {path}, which is in the folder of {app}", hint)
 
 
 def _warnings(version: AppVersion, neighbours: list[AppVersion], with_data: bool) -> Iterator[str]:
@@ -174,6 +186,7 @@ class ReportRemoval(Operation):
     name: str
     kept: Mapping[str, list[str]]
     with_data: bool
+    is_app: bool = False
 
     def describe(self) -> list[str]:
         return [f"keep {location}" for location in self._locations()]
@@ -185,6 +198,9 @@ class ReportRemoval(Operation):
         if self.kept and not self.with_data:
             backups = "the backups still include this data; " if cluster.site.backed_up else ""
             cluster.say(f"{backups}to delete it, except host paths: rpiomega rm {self.name} --volumes")
+        if self.is_app and not self.with_data:
+            cluster.say("the folder that you deployed does not have this data")
+            cluster.say(f"to take it with you, deploy again, then: rpiomega export {self.name} [HOST:]FOLDER")
 
     def _locations(self) -> list[str]:
         anywhere = "each node that ran its service"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import copy
 import hashlib
 import io
+import json
 import math
 import os
 import stat
@@ -18,9 +19,10 @@ from urllib.parse import quote
 from omega.apps import naming, validation
 from omega.apps.mounts import bound_directory, normalized
 from omega.apps.naming import APP_LABEL
+from omega.apps.records.record_store import AppRecord
 from omega.apps.version import ALWAYS, ONCE, UNLESS_MODIFIED, AppVersion, ProjectFile, add_volume, keep_in_folder
 from omega.core import files, routes, service_data
-from rpiomega.apps import ingress
+from rpiomega.apps import ingress, local_root, places
 from rpiomega.apps.compose import Project, mount_problem, without_extensions
 from rpiomega.errors import BadInput
 
@@ -50,28 +52,15 @@ class Conversion:
         return self.version.compose
 
 
-def convert(project: Project) -> Conversion:
-    """Return the app of a project. It cannot be deployed if it has `problems`."""
-    return _Converter(project).convert()
-
-
-def place_in_folder(project_folder: Path, path: Path, from_home: bool = True) -> str:
-    """Return where a path of the workstation is in the app's folder.
-
-    :param from_home: False for a path that is relative to a site folder, which may be in the home directory or not
-    """
-    if path.is_relative_to(project_folder):
-        return str("project" / path.relative_to(project_folder))
-    if from_home and path.is_relative_to(Path.home()):
-        return str("home" / path.relative_to(Path.home()))
-    parts = Path(os.path.relpath(path, project_folder)).parts
-    downwards = [part for part in parts if part != ".."]
-    return str(Path("parent", *downwards))
+def convert(project: Project, deployed: Mapping[str, AppRecord] | None = None) -> Conversion:
+    """Return the app of a project. It cannot be deployed if it has `problems`. `deployed`: the master's records."""
+    return _Converter(project, deployed or {}).convert()
 
 
 class _Converter:
-    def __init__(self, project: Project) -> None:
+    def __init__(self, project: Project, deployed: Mapping[str, AppRecord]) -> None:
         self.project = project
+        self.deployed = deployed
         self.folder = naming.folder_of(project.name)
         self.compose = copy.deepcopy(project.model)
         self.result = Conversion(AppVersion(self.compose, address=project.address))
@@ -152,7 +141,10 @@ class _Converter:
         if not path:
             source = normalized(source)
             return naming.timezone_of(self.project.name) if source == "/etc/timezone" else source
-        place = place_in_folder(self.project.folder, path, source.startswith("~") or not self.project.site_folder)
+        if shared := self._shared_source(path, read_only):
+            return shared
+        from_home = source.startswith("~") or not self.project.site_folder
+        place = places.place_in_folder(self.project.folder, path, from_home)
         outer = [other for other in self.written if path.is_relative_to(other)]
         is_written = outer or any(other.is_relative_to(path) for other in self.written)
         if read_only and not is_written and os.path.exists(path):
@@ -160,6 +152,26 @@ class _Converter:
         if all(other == path for other in outer) and os.path.exists(path):
             return self._send(place, path, ONCE if os.path.isdir(path) else UNLESS_MODIFIED)
         return os.path.normpath(f"{self.folder}/{place}")
+
+    def _shared_source(self, path: Path, read_only: bool) -> str:
+        """Return `places.shared_source`, and note who shares the path, or has a copy of its own."""
+        name = self.project.name
+        uses = places.find_uses(self.project, path, self.deployed)
+        source = places.shared_source(name, path, uses, read_only)
+        for use in uses:
+            if use.app == name or (read_only and not source and not use.source):
+                continue
+            if use.source and service_data.within(use.source, source or self.folder):
+                note = f"{path} is one directory for {name} and {use.app}"
+                if self.deployed[use.app].version.replicate:  # its folder leaves the node in a failover
+                    self.result.problems.append(f"{path} is data of {use.app}, which is replicated; mount another path")
+            elif use.source:
+                note = f"{use.app} has its own copy of {path}; to share it, mount an absolute path in both"
+            else:
+                note = f"{use.app} has a read-only copy of {path}; deploy it again, so that it sees the same files"
+            if note not in self.result.notes:
+                self.result.notes.append(note)
+        return source
 
     def _config(self, subject: str, definition: dict[str, Any]) -> dict[str, Any]:
         try:
@@ -178,18 +190,45 @@ class _Converter:
             self.result.version.files[target] = ProjectFile(policy, hashlib.sha256(source).hexdigest())
             return target
 
-        checksum = "unreadable"
+        summary = SourceSummary(policy)
         try:
-            self.result.sizes[target] = _size_on_node(source)
-            is_large = self.result.sizes[target] > LARGE_UPLOAD
-            if is_large and policy == UNLESS_MODIFIED:  # a database or a disk image, not configuration
-                policy = ONCE
-            checksum = _checksum(source, policy, is_large)
+            summary = summarize(source, policy)
+        except PermissionError:
+            if policy != ONCE:  # the node may have such data already, and then nothing needs sudo
+                summary = summarize_as_root(source, policy)
         except OSError as error:
-            if policy != ONCE:  # such data may belong to another user, and the node may have it already
+            if policy != ONCE:
                 self.result.problems.append(f"cannot read {error.filename}: {error.strerror}")
-        self.result.version.files[target] = ProjectFile(policy, checksum)
+        self.result.sizes[target] = summary.size
+        self.result.version.files[target] = ProjectFile(summary.policy, summary.checksum)
         return target
+
+
+@dataclass(frozen=True)
+class SourceSummary:
+    """The `ProjectFile` of a file or tree, and the bytes that it takes on a node."""
+
+    policy: str
+    checksum: str = "unreadable"
+    size: int = 0
+
+
+def summarize(source: Path, policy: str) -> SourceSummary:
+    """Return the summary of a file or tree. Raise OSError."""
+    size = _size_on_node(source)
+    is_large = size > LARGE_UPLOAD
+    if is_large and policy == UNLESS_MODIFIED:  # a database or a disk image, not configuration
+        policy = ONCE
+    return SourceSummary(policy, _checksum(source, policy, is_large), size)
+
+
+def summarize_as_root(source: Path, policy: str) -> SourceSummary:
+    """Return the result of `summarize` for the files of another user. Raise BadInput."""
+    try:
+        return SourceSummary(**json.loads(local_root.read({"source": str(source), "policy": policy})))
+    except BadInput as error:
+        error.subject = str(source)
+        raise
 
 
 def _size_on_node(source: Path) -> int:
@@ -214,15 +253,17 @@ def _checksum(source: Path, policy: str, is_large: bool) -> str:
     return naming.digest(entries)
 
 
-def require_readable(source: Path) -> None:
-    """Raise BadInput unless all of a file or tree can be read."""
+def needs_root(source: Path) -> bool:
+    """Return whether this user may not read all of a file or tree. Raise BadInput if nobody can."""
     try:
         for path, status in _walk(source):
             if stat.S_ISREG(status.st_mode):
                 os.close(os.open(path, os.O_RDONLY))
+    except PermissionError:
+        return True
     except OSError as error:
-        hint = "to copy the data of another user, run the command with `sudo --preserve-env`"
-        raise BadInput(f"cannot read {error.filename}: {error.strerror}", hint) from None
+        raise BadInput(f"cannot read {error.filename}: {error.strerror}", "stop what changes it") from None
+    return False
 
 
 def write_archive(sources: Mapping[str, Path | bytes], target: IO[bytes]) -> None:

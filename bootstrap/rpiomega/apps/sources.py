@@ -21,14 +21,15 @@ MAX_FILES = 1000  # likewise
 MAX_HASHED = 64 << 20  # bytes; a larger file is compared by its size and time
 _SECRET_FILE = re.compile(r"(?i)\.env(\..*)?|.*\.(env|key|p12|pfx)|.*(passwd|password|secret|token).*|acme\.json")
 _SECRET_NAME = r"(?:pass(?:word|wd|phrase)?|pwd?|psk|secret|token|key|salt|credentials?)(?:_?(?:hash|base))?"
-_NOT_LITERAL = r"""\$[{A-Za-z_]|!secret|/run/secrets/|(?:true|false|yes|no|null)["']?\s*$|https?://"""
+_NOT_LITERAL = r"""(?<=:)/|\$[{A-Za-z_]|!secret|/run/secrets/|(?:true|false|yes|no|null)["']?\s*$|https?://"""
 _SECRET_TEXT = re.compile(
     "|".join(
         (
             r"PRIVATE KEY-----",
+            rf"define\(\W*\w*{_SECRET_NAME}\W",  # PHP
             r"\$(?:apr1|2[abxy]|argon2i?d?|[156])\$",  # a password's hash
             r"://[^\s/:@]*:[^\s/@$][^\s/@]*@",
-            rf"""{_SECRET_NAME}["']?[ \t]*(?:=>|[:=,])[ \t]*["']?(?!{_NOT_LITERAL})[^\s"'#]""",
+            rf"""{_SECRET_NAME}["']?[ \t]*(?:=>|=|:(?![?+-]))[ \t]*["']?(?!{_NOT_LITERAL})[^\s"'#]""",
             rf"""(?:--[\w-]*{_SECRET_NAME}|^[ \t]*\w*(?:password|requirepass))[ \t]+["']?(?!{_NOT_LITERAL})[^\s"'-]""",
             rf"\$\{{\w*{_SECRET_NAME}:?-[^}}$]",  # a variable's default
         )

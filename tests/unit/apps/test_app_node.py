@@ -226,6 +226,30 @@ def test_an_uninstalled_app_leaves_its_data_outside_the_pool_and_no_password(nod
     assert node.journal == ["db", "old"]
 
 
+def on_network(name, is_external, **settings):
+    version = version_of(service={"networks": {"mqtt": settings}})
+    version.compose["name"] = name
+    version.compose["networks"]["mqtt"] = {"name": "mqtt", "external": is_external}
+    return version
+
+
+def test_a_missing_network_is_created_and_the_app_that_defines_it_later_is_told(node):
+    client = on_network("shop", is_external=True)
+    assert preflight.inspect(client).new_networks == ["mqtt"]
+    activate(client)
+    assert not preflight.inspect(client).new_networks
+    assert "network mqtt" in str(preflight.inspect(on_network("broker", is_external=False)).problems)
+
+
+@pytest.mark.parametrize("has_owner", [False, True])
+def test_no_bridge_stands_in_for_the_network_of_another_app_or_of_a_fixed_address(node, has_owner):
+    settings = {} if has_owner else {"ipv4_address": "192.168.1.53"}
+    if has_owner:
+        install(on_network("broker", is_external=False))
+    assert "network mqtt" in activate(on_network("shop", is_external=True, **settings)).error
+    assert not node.networks
+
+
 # -- stop and start ----------------------------------------------------------------------------------------
 
 
@@ -770,7 +794,15 @@ def test_the_containers_that_share_data_or_a_network_depend_on_the_app(node, tmp
     node.add_container("volume", Mounts=[{"Name": "shop_db"}])
     for name, path in {"above": photos.parent, "below": photos / "2020", "beside": f"{photos}2", "root": "/"}.items():
         node.add_container(name, Mounts=[{"Source": str(path)}])
-    assert preflight.inspect(version_of(binds=[photos])).dependents == ["above", "below", "network", "volume"]
+    node.add_container("folder", Mounts=[{"Source": f"{node.folder}/parent/media"}])
+    assert preflight.inspect(version_of(binds=[photos])).dependents == ["above", "below", "folder", "network", "volume"]
+
+
+@pytest.mark.parametrize(("kind", "is_share"), [("nfs4", True), ("ext4", False)])
+def test_a_node_reports_the_paths_on_network_shares(node, monkeypatch, kind, is_share):
+    monkeypatch.setattr(preflight, "_mount_point", lambda path: "/mnt/nas")
+    monkeypatch.setattr(preflight.mounts, "known", lambda pid="self": {"/mnt/nas": kind})
+    assert bool(preflight.inspect(version_of(binds=["/mnt/nas/films"])).shares) == is_share
 
 
 @pytest.mark.parametrize(("name", "absent"), [("SUPERVISOR_SCRIPT", "/nonexistent"), ("COMPOSE_PLUGINS", [])])

@@ -10,8 +10,8 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 from urllib.parse import quote
 
-from omega.apps import ownership
-from omega.apps.naming import APP_LABEL, PROJECT_LABEL, SUPERVISOR_LABEL, incoming_of, is_original
+from omega.apps import groups, ownership
+from omega.apps.naming import APP_LABEL, CREATED_FOR_LABEL, PROJECT_LABEL, SUPERVISOR_LABEL, incoming_of, is_original
 from omega.apps.node import journal, replicas, requirements, runtime, storage
 from omega.apps.node.address import claims, interface
 from omega.apps.node.importing import originals
@@ -21,7 +21,7 @@ from omega.apps.trees import covered
 from omega.apps.version import ALWAYS, ONCE, AppVersion, ProjectFile
 from omega.core import files, layout, mount_health, mounts
 from omega.core.schema import Name
-from omega.core.service_data import DISPOSABLE, has_content, is_system_path, within
+from omega.core.service_data import DISPOSABLE, NETWORK_FILE_SYSTEMS, has_content, is_system_path, within
 
 SUPERVISOR_SCRIPT = "/usr/local/lib/rpiomega/supervisor.sh"
 COMPOSE_PLUGINS = ("/usr/*/docker/cli-plugins/docker-compose", "/usr/local/*/docker/*/docker-compose")
@@ -35,17 +35,21 @@ class NodeReport:
 
     :param problems: why the app cannot run here, each with a hint
     :param has_data: the app's folder has content, or a volume of the app exists from before
-    :param found: the paths with content, devices and external volumes that the node has
+    :param found: the paths with content, devices, external volumes and `special_networks` that the node has
     :param new_paths: the directories outside the app's folder that would be created
     :param disks: as `AppVersion.disks`
     :param files_to_send: the project's files that the node needs
     :param kept_files: those that have changed in the project, but whose copy on the node counts
-    :param dependents: the other containers that use the app's host paths, volumes or networks
+    :param dependents: the other containers that use the app's folder, host paths, volumes or networks
     :param installed: the ID of the app's version on the node
     :param free: bytes, where the app's folder is; with those of an interrupted upload, which the next one deletes
     :param memory: the node's total, in bytes
     :param adopted: {a volume from before that the app will copy: the volume that will keep the original}
+    :param contents: {a mounted path or a volume in the app's folder that exists: whether it has content}
     :param has_original: the app was imported from this node, so it needs `AppVersion.beside_original`
+    :param shares: as `AppVersion.shares`
+    :param new_networks: the external networks that the node lacks
+    :param special_networks: those that it has, and that are no bridges, such as a macvlan
     """
 
     problems: list[str] = field(default_factory=list)
@@ -60,7 +64,11 @@ class NodeReport:
     free: int = 0
     memory: int = 0
     adopted: dict[str, str] = field(default_factory=dict)
+    contents: dict[str, bool] = field(default_factory=dict)
     has_original: bool = False
+    shares: list[str] = field(default_factory=list)
+    new_networks: list[str] = field(default_factory=list)
+    special_networks: list[str] = field(default_factory=list)
 
 
 def inspect(version: AppVersion, is_import: bool = False) -> NodeReport:
@@ -84,6 +92,7 @@ def _inspect(version: AppVersion, is_import: bool) -> NodeReport:
     others = _other_containers(app, replaced)
     host_paths = [path for path in version.paths() if not within(path, app.folder)]
     hardware = _devices_and_volumes(version, is_import)
+    new_networks, special_networks = _external_networks(version)
 
     problems = [f"it does not have {name}" for name, exists in sorted(hardware.items()) if not exists]
     problems += _software_problems(version)
@@ -92,6 +101,7 @@ def _inspect(version: AppVersion, is_import: bool) -> NodeReport:
     problems += filter(None, map(storage.PlainVolume.problem, storage.plain_volumes(version)))
     problems += _unfinished_neighbours(version)
     problems += _conflicts(version, others, replaced)
+    problems += _network_conflicts(version)
     problems += _replication_problems(app, version)
 
     sent = app.data_state().sent
@@ -101,7 +111,7 @@ def _inspect(version: AppVersion, is_import: bool) -> NodeReport:
     return NodeReport(
         problems=problems,
         has_data=has_content(app.folder) or bool(storage.plain_volumes(version)),
-        found=[*filter(has_content, host_paths), *filter(hardware.get, hardware)],
+        found=[*filter(has_content, host_paths), *filter(hardware.get, hardware), *special_networks],
         new_paths=[path for path in host_paths if not os.path.lexists(path)],
         disks=_disks(app, host_paths),
         files_to_send=to_send,
@@ -111,7 +121,43 @@ def _inspect(version: AppVersion, is_import: bool) -> NodeReport:
         free=files.free_bytes(app.folder) + _interrupted_upload_size(app),
         memory=os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"),
         adopted=_adopted_volumes(version),
+        contents=_contents(app, version),
+        shares=list(filter(_is_on_share, host_paths)),
+        new_networks=new_networks,
+        special_networks=special_networks,
     )
+
+
+def _is_on_share(path: str) -> bool:
+    return mounts.known("1").get(_mount_point(path)) in NETWORK_FILE_SYSTEMS
+
+
+def _external_networks(version: AppVersion) -> tuple[list[str], list[str]]:
+    """Return `NodeReport.new_networks` and `special_networks`."""
+    missing = []
+    special = []
+    for name in version.external("networks"):
+        network = engine("GET", f"/networks/{quote(name)}")
+        if not network:
+            missing.append(name)
+        elif network.get("Driver", "bridge") not in ("bridge", "host", "null"):
+            special.append(name)
+    return missing, special
+
+
+def _network_conflicts(version: AppVersion) -> Iterator[str]:
+    """Yield the app's own networks that `App.open_gate` has created for another app. Compose does not adopt them."""
+    for name in sorted(groups.defined(version, "networks")):
+        labels = (engine("GET", f"/networks/{quote(name)}") or {}).get("Labels") or {}
+        if user := labels.get(CREATED_FOR_LABEL):
+            hint = f"declare it as `external`, or run `rpiomega rm {user}` and there `sudo docker network rm {name}`"
+            yield f"the network {name} was created as a plain bridge for {user}, which came first; {hint}"
+
+
+def _contents(app: App, version: AppVersion) -> dict[str, bool]:
+    """The version does not yet have the volumes that its images declare."""
+    paths = [*version.paths(), *glob.glob(f"{app.folder}/volumes/*")]
+    return {path: has_content(path) for path in paths if os.path.exists(path)}
 
 
 def _adopted_volumes(version: AppVersion) -> dict[str, str]:
@@ -255,7 +301,7 @@ def _is_dependent(container: dict[str, Any], version: AppVersion) -> bool:
             return True
         source = mount["Source"]
         overlaps = any(within(source, path) or within(path, source) for path in version.host_data())
-        if overlaps and not is_system_path(source):
+        if within(source, App(version.name).folder) or (overlaps and not is_system_path(source)):
             return True
     return False
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 
 from omega.apps import naming
 from omega.apps.node.checkpoints import proposals, store
@@ -39,8 +40,9 @@ class Destination:
             paths += [VOLUMES, *(_path_of(item) for item in self._data() if item.place == HOST_PATH)]
         self._paths = cluster.query(node, survey.describe, paths, False)
         self._former: list[Tree] = []  # what an interrupted import has installed
-        for candidate in self._group:
-            self._former += cluster.query(node, proposals.for_departure, candidate.name).trees
+        names = [candidate.name for candidate in self._group]
+        for name in names:
+            self._former += cluster.query(node, proposals.for_departure, name, names).trees
         self._copied: list[str] = []  # the host paths and volumes that an earlier `newcomer` brings
         self._problems: list[str] = []
         for item in self._data():
@@ -161,9 +163,11 @@ class Destination:
             if item.place == IN_FOLDER:
                 for path in _paths_in_folder(item, version):
                     place = real_folder + path.removeprefix(folder)
-                    transfers.append(Transfer(item.origin, place, item.is_file, may_change=item.is_writable))
+                    transfers.append(
+                        Transfer(item.origin, place, item.label, item.is_file, may_change=item.is_writable)
+                    )
             elif item.fate == COPIED and (place := self._new_place(item)):
-                transfers.append(Transfer(item.origin, place, item.is_file))
+                transfers.append(Transfer(item.origin, place, item.label, item.is_file))
                 trees.append(Tree(place).without([f"{place}/{naming.KEPT_ON_DISK}", f"{place}/lost+found"]))
         leftovers = [tree for tree in trees if tree.path == real_folder or self._is_leftover(tree.path)]
         handover = candidate.original.handover
@@ -208,5 +212,5 @@ def without_nested(transfers: Sequence[Transfer]) -> list[Transfer]:
     for place in outermost(transfer.place for transfer in transfers):
         outer = next(transfer for transfer in transfers if transfer.place == place)
         may_change = any(transfer.may_change for transfer in transfers if within(transfer.place, place))
-        result.append(Transfer(outer.origin, place, outer.is_file, may_change))
+        result.append(replace(outer, may_change=may_change))
     return result
