@@ -12,7 +12,7 @@ import os
 
 from omega.consul import client, engine_lock
 from omega.core import apt, apt_rules, files
-from omega.docker import choice, config, data, unmanaged
+from omega.docker import config, data, unmanaged
 from omega.docker import engine as docker_engine
 from omega.docker import packages as docker_packages
 from omega.docker import settings as docker_settings
@@ -104,7 +104,6 @@ def configured(
     data_root="",
     defaults=None,
     swarm=None,
-    spare_pool=None,
     base_url=docker_engine.SOCKET,
 ):
     """
@@ -122,7 +121,6 @@ def configured(
         /var/lib/docker. The state fails if the current root has data
     :param defaults: settings that apply unless the site or the owner has others; log-driver and log-opts count as one
     :param swarm: whether the node joins a swarm, for the compatibility check; None skips that check
-    :param spare_pool: ``{base, size}``, which joins the default address pools while a network takes up all of the last
     :param base_url: the engine's socket
     :return: a state result; ``changes`` maps settings to ``{old, new}``, and ``engine`` to the action, such as "reload"
     """
@@ -130,8 +128,6 @@ def configured(
     site = dict(settings or {})
     shortcuts = {"registry-mirrors": mirrors, "insecure-registries": insecure_registries, "data-root": data_root}
     site.update({key: value for key, value in shortcuts.items() if value})
-    if spare_pool:
-        defaults = choice.with_spare_pool(defaults, spare_pool, __salt__["network.subnets"]())
     try:
         change = docker_settings.DockerSettings(name, site, DockerUnit(), defaults or {})
         if __opts__["test"] and change.program is None:

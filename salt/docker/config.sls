@@ -15,7 +15,6 @@ docker.config:
           {%- for base in docker.bridge_pools %}
           - {base: {{ base }}, size: 24}
           {%- endfor %}
-    - spare_pool: {base: {{ docker.spare_pool }}, size: 24}
     - swarm: {{ omega.swarm.enabled }}
     - require:
       - docker_engine: docker.install

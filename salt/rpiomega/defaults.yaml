@@ -27,8 +27,6 @@ docker:
   log_defaults:
     log-driver: json-file
     log-opts: {max-size: 10m, max-file: '3'}
-  # For bridges, where a network from before rpiomega fills their usual pool. Docker's own pools do not include it.
-  spare_pool: 10.118.0.0/16
   # {code name: directory in Docker's repository}, for derivatives of Debian and Ubuntu.
   repository_of:
     bookworm: debian

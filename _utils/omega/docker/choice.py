@@ -46,18 +46,6 @@ def resolve(
     return managed, _merge(owner, managed)
 
 
-def with_spare_pool(defaults: dict[str, Any], spare: dict[str, Any], subnets: list[str]) -> dict[str, Any]:
-    """
-    Return `defaults`, with one more address pool if one of the node's `subnets` is the whole of the last pool.
-
-    Docker's own pools give a /16 to each network. So where Compose has run, ours have no room for another.
-    """
-    pools = defaults["default-address-pools"]
-    if pools[-1]["base"] not in subnets or spare in pools:
-        return defaults
-    return {**defaults, "default-address-pools": [*pools, spare]}
-
-
 def log_settings(settings: dict[str, Any]) -> dict[str, Any]:
     """Return the part of `settings` that configures logging."""
     return {key: settings[key] for key in LOG_KEYS if key in settings}

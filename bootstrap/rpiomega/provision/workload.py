@@ -13,7 +13,7 @@ from rpiomega.provision.scan.run import SshLogin, run_script
 from rpiomega.site import Site, SiteNode, checks
 
 # Docker's sockets stand for published ports, or for a swarm. The states take the others over, as after a reset.
-_IGNORED_PROGRAMS = ("dockerd", "docker-proxy", "sshd", "apt-cacher-ng", "docker-registry")
+_IGNORED_PROGRAMS = ("dockerd", "containerd", "docker-proxy", "sshd", "apt-cacher-ng", "docker-registry")
 _SPARE_POOL = "10.127.0.0/16"
 
 

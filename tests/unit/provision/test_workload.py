@@ -8,7 +8,7 @@ import pytest
 from click.testing import CliRunner
 
 from omega.core import process
-from omega.docker import choice, unmanaged
+from omega.docker import unmanaged
 from rpiomega.commands.cli import main
 from rpiomega.node.steps.membership import Membership
 from rpiomega.node.steps.workload import Listener, Workload, parse
@@ -88,13 +88,6 @@ def test_an_engine_that_would_fail_the_states_is_refused_until_the_site_file_fit
     found = replace(parse(OUTPUT), **change)
     assert refused(found)
     assert not refused(found, **remedy)
-
-
-def test_a_network_that_fills_the_bridges_pool_adds_the_spare_one():
-    defaults = {"default-address-pools": [{"base": "172.18.0.0/16", "size": 24}]}
-    spare = {"base": "10.118.0.0/16", "size": 24}
-    assert choice.with_spare_pool(defaults, spare, ["172.18.0.0/24"]) == defaults
-    assert spare in choice.with_spare_pool(defaults, spare, ["172.18.0.0/16"])["default-address-pools"]
 
 
 @pytest.mark.parametrize("output", [OUTPUT, '{"name": 1}'], ids=["valid", "garbage"])
