@@ -14,6 +14,7 @@ from pydantic import TypeAdapter, ValidationError
 from omega.core import authorized_keys, files
 from rpiomega.commands import options
 from rpiomega.errors import NodeError
+from rpiomega.node.steps.workload import Workload
 from rpiomega.provision import admins, workload
 from rpiomega.provision.scan import hosts as local_network
 from rpiomega.provision.scan.run import SshLogin, scan
@@ -97,11 +98,15 @@ def init(
         raise click.ClickException("no board with SSH found: switch the boards on, or add --host ADDRESS for each")
     prefix = network.prefixlen if network else _local_prefix(first_address or boards[0])
     settings = template.NewSite(cluster, boards, user, prefix, first_address, gateway, ingress, keys, domain)
-    site = _write(site_file, template.render(settings))
+    text = template.render(settings)
+    site = _write(site_file, text)
+    workloads = _probe_workloads(site, key)
+    if setting := workload.spare_pool_setting(site, workloads.values()):
+        site = _write(site_file, text + setting)
     if not session.site_option:
         selection.ignore_in_git(site_file.parent)
         selection.register(site.cluster, site_file, NAME_TAKEN_HINT)
-    _print_summary(session, site, key)
+    _print_summary(session, site, key, workloads)
 
 
 def _has_terminal() -> bool:
@@ -186,20 +191,23 @@ def _write(site_file: Path, text: str) -> Site:
     return site
 
 
-def _print_workloads(session: Session, site: Site, key: Path | None) -> None:
-    """Print what the boards already run, and what `up` would refuse. `key`: the owner's public key."""
+def _probe_workloads(site: Site, key: Path | None) -> dict[str, Workload]:
+    """Return what each board already runs. `key`: the owner's public key."""
     private_key = key.with_suffix("") if key and key.suffix == ".pub" else None
     login = SshLogin(site.users.admin, private_key)
-    nodes = list(site.nodes.values())
-    with ThreadPoolExecutor(len(nodes)) as pool:
-        workloads = list(pool.map(functools.partial(workload.probe, login), nodes))
-    for node, found in zip(nodes, workloads, strict=True):
-        session.say(*workload.describe(site, node, found))
-        for cause, hint in workload.conflicts(site, node, found):
+    with ThreadPoolExecutor(len(site.nodes)) as pool:
+        return dict(zip(site.nodes, pool.map(functools.partial(workload.probe, login), site.nodes.values())))
+
+
+def _print_workloads(session: Session, site: Site, workloads: dict[str, Workload]) -> None:
+    """Print what the boards already run, and what `up` would refuse."""
+    for name, found in workloads.items():
+        session.say(*workload.describe(site, site.nodes[name], found))
+        for cause, hint in workload.conflicts(site, site.nodes[name], found):
             session.warn(f"warning: {cause}; {hint}")
 
 
-def _print_summary(session: Session, site: Site, key: Path | None) -> None:
+def _print_summary(session: Session, site: Site, key: Path | None, workloads: dict[str, Workload]) -> None:
     site_file = session.site_file
     click.echo(f"Wrote {site_file}:")
     for node in site.nodes.values():
@@ -211,7 +219,7 @@ def _print_summary(session: Session, site: Site, key: Path | None) -> None:
         click.echo("No public key was found in ~/.ssh: add yours to users.authorized_keys.")
     if not site.network.manage:
         click.echo("Reserve these addresses in your router's DHCP settings: they must not change.")
-    _print_workloads(session, site, key)
+    _print_workloads(session, site, workloads)
     if not session.site_option:
         click.echo(f"{site.cluster} is now the current site: commands use it in any folder.")
     click.echo(f"Next: review {site_file}, then run `rpiomega up{session.site_option} --reboot`")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 import shlex
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from omega.core import routes
 from rpiomega.apps import node_ports
@@ -83,6 +83,14 @@ def conflicts(site: Site, node: SiteNode, workload: Workload) -> Iterator[tuple[
             cause = f"the Docker network {subnet} on {node.name} overlaps the swarm's address pool"
             fix = f"set `swarm: {{default_addr_pool: [{_SPARE_POOL}]}}` in the site file"
             yield cause, f"remove that network; or before the swarm is created, {fix}"
+
+
+def spare_pool_setting(site: Site, workloads: Iterable[Workload]) -> str:
+    """Return lines for a new site file if the swarm needs another pool: Docker's tenth network gets the usual one."""
+    if not any(_overlaps_swarm(site, subnet) for found in workloads for subnet in found.subnets):
+        return ""
+    comment = "# A Docker network on a board has the swarm's usual pool."
+    return f"  {comment}\n  swarm: {{default_addr_pool: [{_SPARE_POOL}]}}\n"
 
 
 def _overlaps_swarm(site: Site, subnet: str) -> bool:

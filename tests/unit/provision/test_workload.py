@@ -14,6 +14,7 @@ from rpiomega.node.steps.membership import Membership
 from rpiomega.node.steps.workload import Listener, Workload, parse
 from rpiomega.provision import workload
 from rpiomega.provision.preflight import refusals
+from rpiomega.site import load
 from rpiomega.site.schema import Site
 
 
@@ -97,3 +98,12 @@ def test_init_names_the_projects_and_the_command_that_imports_them(tmp_path, mon
     result = CliRunner().invoke(main, ["init", "--host=10.0.0.10", "--network=10.0.0.0/24"])
     assert result.exit_code == 0, result.output
     assert {word in result.output for word in ("blog", "443", "rpiomega import pi@10.0.0.10")} == {output == OUTPUT}
+
+
+def test_init_chooses_another_pool_for_a_board_with_ten_networks(tmp_path, monkeypatch):
+    output = OUTPUT.replace("172.18.", "172.27.")
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(workload, "run_script", lambda *_: subprocess.CompletedProcess([], 0, output))
+    assert CliRunner().invoke(main, ["init", "--host=10.0.0.10", "--network=10.0.0.0/24"]).exit_code == 0
+    site = load(tmp_path / "site.sls")
+    assert list(workload.conflicts(site, site.master, parse(output))) == []
