@@ -175,7 +175,7 @@ class StopOriginals(Operation):
         except Failure as error:
             error.hint = f"{self.names} may be down, and no data is lost; when {self.host} is back, {AGAIN}"
             raise
-        return f"{self.names} was started on {self.host} again, with the data from the moment of its stop"
+        return f"started {self.names} on {self.host} again"
 
 
 @dataclass

@@ -199,6 +199,19 @@ def test_on_its_own_node_the_original_stays_whole_and_can_run_again(site):
 
 
 @pytest.mark.long
+def test_a_project_without_data_of_its_own_is_imported(site):
+    idle = Original(site, site.master, "idle", 0)
+    site.registry.publish("idle")
+    service = {"image": f"{site.registry.host}/idle", "command": ["/bin/sleep", "600"], "stop_signal": "SIGKILL"}
+    site.master.run(f"mkdir -p {idle.folder}")
+    idle.write("compose.yaml", yaml.safe_dump({"services": {"web": service}}))
+    site.master.run(f"cd {idle.folder}; docker compose up --detach")
+    idle.bring_in()
+    assert idle.is_retired()
+    site.wait_supervised("idle")
+
+
+@pytest.mark.long
 def test_an_app_that_answers_otherwise_gives_way_to_its_original(site):
     blog = Original(site, site.strangers["old"], "blog", 8004)
     blog.service["command"] = ["/bin/sh", "-c", "[ ! -e /node/hostname ] || rm /db/ready; exec python3 /code/server.py"]

@@ -7,7 +7,7 @@ import time
 from urllib.parse import quote
 
 from omega.apps.node import data_phases, release
-from omega.apps.node.checkpoints import store
+from omega.apps.node.checkpoints import scope, store
 from omega.apps.node.checkpoints.model import FAILED
 from omega.apps.node.importing.survey import AbsolutePath
 from omega.apps.node.runtime import BACKUP_LOCK, App, engine
@@ -46,10 +46,13 @@ def install(
     for place in single_files:
         os.replace(f"{staging_of_file(place)}/{rsync.SINGLE_FILE}", place)
         os.rmdir(staging_of_file(place))
+    app = App(version.name)
+    staged_folder = store.find(app, options.source).place_of(scope.folder_of(app.name))
+    os.makedirs(staged_folder, 0o700, exist_ok=True)  # all its data may stay in host paths
     os.sync()
     kept = release.receive(version, options)
     present = {path: file.digest for path, file in version.files.items() if os.path.lexists(path)}
-    App(version.name).update_data_state(sent=present)
+    app.update_data_state(sent=present)
     return kept
 
 
