@@ -1,7 +1,8 @@
 """
 The steps of a sequence. After each, the nodes boot and settle, the invariants are checked, and the apps write.
 
-A violation prints the steps as the Python of a scenario test. Invariant 4 is checked here, the others by the `Oracle`.
+A violation prints the steps as the Python of a scenario test. Invariant 4 is checked here, 6 by the `Original`,
+and the others by the `Oracle`.
 """
 
 import collections
@@ -14,13 +15,16 @@ import re
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import NamedTuple
+from unittest import mock
 
 from omega.apps.node.checkpoints import store
+from omega.apps.node.importing import answers
 from omega.core import layout
 from tests.search import home, owner, power
 from tests.search.home import APPS, HOST_PATHS, MASTER, NODES, STORAGE, File, Image
 from tests.search.machines import Machine
 from tests.search.oracle import Oracle, Violation
+from tests.search.original import Original
 from tests.search.owner import Command, Compose, paths_in
 from tests.search.world import World
 
@@ -91,6 +95,7 @@ class Household:
         self.failure = None
         self.troubled_steps = 0  # since all apps and disks were last well
         self.projects = {}  # {app: the last Compose file}
+        self.original = None
         self.between_calls = lambda: None
         self._commands = []
         self._serials = itertools.count(1)
@@ -105,7 +110,7 @@ class Household:
     @step
     def deploy(self, app, mounts=None, grants=(), variable=0, image="", node="", cut=None):
         """Deploy a `Compose` file. `image`: first publish a good or a bad one, and pull it."""
-        self.projects[app] = Compose(mounts or {}, grants, variable)
+        self.projects[app] = Compose(mounts or {}, grants, variable, self.projects.get(app, Compose()).has_directory)
         line = f"deploy {app} --allow=all"
         if not self.node_of(app):
             line += f" --node {node or MASTER}"
@@ -130,13 +135,35 @@ class Household:
         names = [entry.name for entry in owner.kept_ls(self.world) if entry.app == app] or ["none"]
         return self._execute(f"kept {action} {app} {names[index % len(names)]}", cut)
 
+    @step
+    def run_original(self, app, host, external=""):
+        """Start a project under plain Compose."""
+        self.publish(app)
+        self.original = Original(self.world, app, host, external)
+        self.projects[app] = self.original.compose
+
+    @step
+    def import_original(self, node, differs=False, cut=None):
+        """Import that project. `differs`: the app answers otherwise, so the import must be undone."""
+        original = self.original
+        original.differs = differs
+        with mock.patch.object(answers, "_probe", original.answers):
+            command = self._execute(f"import {original.host} {original.app} --node {node} --allow=all", cut)
+        if not command.cut_at:
+            if command.error and not differs:
+                raise Violation(6, f"the import does not finish: {command.error}")
+            original.check_writes()
+        if not command.error:
+            original.is_imported = True
+        return command
+
     def publish(self, app, is_bad=False):
         self.world.swarm.tags[f"{app}:latest"] = Image(next(self._serials), is_bad).digest
 
     def _execute(self, line, cut=None):
         world = self.world
         command = Command(line)
-        if line.startswith("deploy"):
+        if line.startswith(("deploy", "import")):
             command.compose = self.projects[command.app]
         self._commands.append(command)
         self.oracle.begin(command)
@@ -188,6 +215,8 @@ class Household:
         with power.through(None):
             self._follow_group(command)
         self.oracle.check_grants()
+        if self._awaits_import(command.app):
+            self.original.write()
         self.between_calls()
 
     def _after_cut(self, command, then):
@@ -274,7 +303,8 @@ class Household:
                 machine.connect(point, True)
         self._settle()
         for app in APPS:
-            self._follow_hints(app)
+            if not self._awaits_import(app):
+                self._follow_hints(app)
 
     # -- invariant 4: every change ends --------------------------------------------------------------------
 
@@ -321,10 +351,15 @@ class Household:
             raise self.failure
         world.pass_time(600)
         self._is_uploading = False
-        unfinished = list(filter(self.problem_of, APPS))
+        apps = [app for app in APPS if not self._awaits_import(app)]
+        if len(apps) < len(APPS):
+            self.original.write()
+        elif self.original:
+            self.original.check()
+        unfinished = list(filter(self.problem_of, apps))
         self.oracle.check_grants()
         self.oracle.check_files(unfinished)
-        for app in APPS:
+        for app in apps:
             if app in unfinished:
                 self.finding_of(app)
             elif self.is_running(app) and self._write(self.node_of(app), app):
@@ -336,6 +371,9 @@ class Household:
         self.troubled_steps = 0 if is_well else self.troubled_steps + 1
 
     # -- the apps ------------------------------------------------------------------------------------------
+
+    def _awaits_import(self, app):
+        return self.original is not None and self.original.app == app and not self.original.is_imported
 
     def node_of(self, app):
         return self.world.swarm.holder(app)
@@ -360,6 +398,9 @@ class Household:
         image = Image.parse(container["ImageID"])
         with power.through(None):
             try:
+                if self._awaits_import(app):
+                    self.original.note_start(node, container)
+                    return True
                 self.oracle.check_start(node, app, image)
             except Violation as violation:  # not through the product, where a later error could replace it
                 self.failure = self.failure or violation

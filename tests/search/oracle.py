@@ -113,7 +113,7 @@ def read_claims(machine):
             for mount in service["volumes"]:
                 source = mount["source"]
                 if paths_in(source) and not mount.get("read_only"):
-                    claims.append((source, project["name"]))
+                    claims.append((source, Path(path).parent.name))
                     if answers.get(source) == "library" or source in paths_in(str(service["labels"])):
                         claims.append((source, ""))
     claims += [(point, "") for point in machine.disks if point not in dict(claims)]

@@ -1,14 +1,18 @@
 """The owner's commands, by their command lines. They run the real plans, and record all that the owner would read."""
 
 import argparse
+import contextlib
 import functools
 import re
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from types import SimpleNamespace
 
+import pytest
+
 from omega.apps import naming
 from omega.apps.node import control, inspection
+from omega.apps.node.importing import survey
 from omega.apps.records.record_store import AppRecord
 from omega.core import service_data
 from omega.core.errors import Failure
@@ -20,10 +24,14 @@ from omega.plans.rollback import RollbackRequest, gather_rollback, plan_rollback
 from omega.plans.transport import User
 from omega.plans.update import UpdateOptions, gather_app, plan_update
 from rpiomega.actions.build import Builds
-from rpiomega.actions.deploy import lifecycle, run
+from rpiomega.actions.deploy import lifecycle, listing, records, run
 from rpiomega.actions.deploy.app import AppDeployment, DeployRequest
 from rpiomega.actions.deploy.consent import PermissionRequest
-from rpiomega.apps import permissions
+from rpiomega.actions.importing import fetch
+from rpiomega.actions.importing import run as importing
+from rpiomega.actions.importing.candidate import OldHost
+from rpiomega.actions.importing.examine import ImportRequest
+from rpiomega.apps import permissions, sources
 from rpiomega.apps.app import convert
 from rpiomega.apps.compose import Project
 from rpiomega.apps.names import NamePlan
@@ -48,11 +56,15 @@ class Compose:
 
     :param mounts: {host path: own or library (the answers to `deploy`), shared (the label), or ro}
     :param grants: any of socket (Docker's) and public (its route)
+    :param has_directory: it mounts ./data
+    :param external: the name of an external volume that it mounts
     """
 
     mounts: dict = field(default_factory=dict)
     grants: tuple = ()
     variable: int = 0
+    has_directory: bool = False
+    external: str = ""
 
 
 @dataclass
@@ -136,6 +148,9 @@ def execute(world, command, between_calls):
             if options.words[0] == "backup":
                 command.say(cluster.call_salt(options.words[2], "backup.run", {})["message"])
                 return
+            if options.words[0] == "import":
+                _import(cluster, command, options, world.listed)
+                return
             lock = move.lock if options.words[0] == "move" else Cluster.lock
             with lock(cluster, command.app, TIMEOUT):
                 _change_app(cluster, command, options)
@@ -178,25 +193,65 @@ def _prepare(cluster, verb, app, argument, options):
 
 
 def _deploy(cluster, project, options):
-    """As `run.deploy`, without its choice of a kind and a name."""
-    session = SimpleNamespace(site=_site(), yes=True, dry_run=False, say=cluster.say, warn=cluster.warn)
-    recorded = cluster.read_records()
-    previous = recorded.get(project.name)
-    request = DeployRequest(node=options.node, pull=options.pull, timeout=TIMEOUT)
-    converted = convert(project)
-    wanted = permissions.wanted(project, converted.compose, session.site, False, recorded)
-    record = AppRecord(**vars(replace(run._new_record(project, request, previous), permissions=wanted)))
-    consent = PermissionRequest(session, cluster, project.name, previous, set(options.allow))
-    cluster.session = session
-    lock = SimpleNamespace(publish=lambda progress: None)
-    deployment = AppDeployment(cluster, project, converted, Builds(session, project), previous, lock)
-    if deployment.prepare(record, request, converted.problems, consent, NamePlan(project)):
+    request = DeployRequest(node=options.node, pull=options.pull, timeout=TIMEOUT, allow=tuple(options.allow))
+    if deployment := _prepare_deployment(cluster, project, request):
         deployment.run()
 
 
-def _project(app, compose):
+def _session(cluster):
+    return SimpleNamespace(site=_site(), yes=True, dry_run=cluster.dry_run, say=cluster.say, warn=cluster.warn)
+
+
+def _prepare_deployment(cluster, project, request):
+    """As `run.prepare`, without its choice of a kind and a name."""
+    session = _session(cluster)
+    recorded = cluster.read_records()
+    previous = recorded.get(project.name)
+    converted = convert(project)
+    wanted = permissions.wanted(project, converted.compose, session.site, False, recorded)
+    record = AppRecord(**vars(replace(run._new_record(project, request, previous), permissions=wanted)))
+    consent = PermissionRequest(session, cluster, project.name, previous, set(request.allow))
+    cluster.session = session
+    lock = SimpleNamespace(publish=lambda progress: None)
+    deployment = AppDeployment(cluster, project, converted, Builds(session, project), previous, lock)
+    return deployment if deployment.prepare(record, request, converted.problems, consent, NamePlan(project)) else None
+
+
+def _import(cluster, command, options, listed):
+    """Run the real command, with stand-ins for SSH, for reading Compose files, and for the site file."""
+    _, host, app = options.words
+    session = cluster.session = _session(cluster)
+    session.site = session.site.model_copy(update={"apps": listed})
+    vars(session).update(site_file=Path("/projects/site.yaml"), wait=0, pool=None, log_folder=None)
+    vars(session).update(require_swarm=lambda: None, confirm=lambda: True)
+
+    def prepare(muted, project, request, _lock):
+        own = _PrintingCluster(SITE, cluster.transport, command, muted.dry_run)
+        return _prepare_deployment(own, project, request)
+
+    old_host = OldHost(host, cluster.call(host, survey.read), is_node=True)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(importing, "_connected", lambda *_: contextlib.nullcontext((cluster, old_host)))
+        patch.setattr(importing.lock, "hold", lambda _, name, timeout: cluster.lock(name, timeout))
+        patch.setattr(fetch, "_load", lambda name, paths, *_: _project(name, command.compose, paths[0].parent))
+        patch.setattr(run, "prepare", prepare)
+        patch.setattr(listing, "remember", lambda _, project: listed.update({project.name: None}))
+        patch.setattr(records, "require_own", lambda *_: None)
+        patch.setattr(sources, "keep_secrets_out_of_git", lambda *_: None)
+        request = ImportRequest(host, (app,), options.node, tuple(options.allow), timeout=TIMEOUT)
+        importing.import_projects(session, request)
+
+
+def _project(app, compose, folder=None):
     """Return what `docker compose config` would make of the file."""
+    folder = folder or Path(f"/projects/apps/{app}")
     mounts = [{"type": "volume", "source": "db", "target": "/db"}]
+    volumes = {"db": {"name": f"{app}_db"}}
+    if compose.external:
+        volumes["other"] = {"name": compose.external, "external": True}
+        mounts.append({"type": "volume", "source": "other", "target": "/external"})
+    if compose.has_directory:
+        mounts.append({"type": "bind", "source": f"{folder}/data", "target": "/data"})
     for path, use in compose.mounts.items():
         mounts.append({"type": "bind", "source": path, "target": path, "read_only": use == "ro"})
     if "socket" in compose.grants:
@@ -211,8 +266,8 @@ def _project(app, compose):
         "x-ingress": {"name": app, "port": 80, "public": "public" in compose.grants},
     }
     model = {"name": app, "services": {"web": service}, "configs": {}, "secrets": {}}
-    model |= {"volumes": {"db": {"name": f"{app}_db"}}, "networks": {"default": {"name": f"{app}_default"}}}
-    return Project([Path(f"/projects/{app}/compose.yaml")], model, {}, "", [])
+    model |= {"volumes": volumes, "networks": {"default": {"name": f"{app}_default"}}}
+    return Project([folder / "compose.yaml"], model, {}, "", [])
 
 
 @functools.cache

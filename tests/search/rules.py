@@ -51,14 +51,28 @@ class Search(RuleBasedStateMachine):
         node=nodes,
         is_crowded=weighted({True: 3, False: 2}),
         projects=st.tuples(*[st.tuples(st.tuples(first_use, second_use), grants)] * len(APPS)),
+        old_host=weighted({"": 4, MASTER: 1, WORKER: 1}),
+        attempts=st.lists(st.tuples(st.booleans(), cuts(60, 260)), max_size=2),
     )
-    def move_in(self, is_simplest, apps, node, is_crowded, projects):
-        """Start with something to go back to. In a crowded home the mounts overlap, and few apps can move."""
+    def move_in(self, is_simplest, apps, node, is_crowded, projects, old_host, attempts):
+        """
+        Start with something to go back to. In a crowded home the mounts overlap, and few apps can move.
+
+        With an `old_host`, the first app is imported from there, after some `attempts` that are undone or cut.
+        """
         assume(not is_simplest)  # Hypothesis begins with the first value of every choice
         self.home.counts["sequences"] += 1
         self.apps = apps
+        if old_host:
+            self.home.run_original(apps[0], old_host)
+            for differs, cut in attempts:
+                self.home.import_original(node, differs, cut=cut)
+                if self.home.troubled_steps:
+                    self.home.repair()
+            self.home.import_original(node)
         for app, (uses, granted) in zip(apps, projects):
-            self.home.deploy(app, mounts_of(app, uses if is_crowded else uses[:1]), grants=granted, node=node)
+            if app not in self.home.projects:
+                self.home.deploy(app, mounts_of(app, uses if is_crowded else uses[:1]), grants=granted, node=node)
         self.home.run(f"backup now {node}")
         self.home.update(apps[0])
 

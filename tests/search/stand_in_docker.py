@@ -13,6 +13,7 @@ from omega.core.local_api import Response
 from tests.search import power
 
 LONG_AGO = "2020-01-01T00:00:00Z"
+ALWAYS = {"Name": "always"}  # the restart policy of an original
 
 
 @dataclass
@@ -48,7 +49,7 @@ class Swarm:
 
 class Engine:
     """
-    The Docker of one node. Every app has one container, whose ID is the app's name.
+    The Docker of one node. Every app has one container, whose ID is the app's name, and so has an original.
 
     :param run_program: is called with a container that starts; returns whether it keeps running
     """
@@ -69,10 +70,24 @@ class Engine:
             container.update(State="exited", Status="Exited (255)")
             if naming.SUPERVISOR_LABEL in container["Labels"]:
                 del self.containers[name]
+            elif container["HostConfig"].get("RestartPolicy") == ALWAYS:
+                container.update(State="running", Status="Up")
+
+    def add_original(self, app, folder, volumes, binds):
+        """Run a project under plain Compose, and return its container. `volumes`, `binds`: {target: source}."""
+        image = f"{app}:latest"
+        labels = {naming.PROJECT_LABEL: app, naming.SERVICE_LABEL: "web", "com.docker.compose.oneoff": "False"}
+        labels[f"{naming.PROJECT_LABEL}.config_files"] = f"{folder}/compose.yaml"
+        mounts = [_bind(source, target) for target, source in binds.items()]
+        mounts += [_volume_mount(self.add_volume(name), target) for target, name in volumes.items()]
+        container = self._create(f"{app}_original", image, labels, mounts)
+        container.update(State="running", Status="Up", ImageID=self._swarm.tags[image], Names=[f"/{app}-web-1"])
+        container.update(Created=LONG_AGO, Env=[], HostConfig={"NetworkMode": "host", "RestartPolicy": ALWAYS})
+        return container
 
     def add_supervisor(self, app):
         mounts = [_bind("/", "/host"), _bind(naming.folder_of(app), "/data")]
-        labels = {naming.SUPERVISOR_LABEL: app, "com.docker.stack.namespace": app}
+        labels = {naming.SUPERVISOR_LABEL: app, "com.docker.stack.namespace": app, "com.docker.swarm.task.id": app}
         self._create(f"{app}_supervisor", naming.SUPERVISOR_IMAGE, labels, mounts).update(State="running", Status="Up")
 
     def remove_supervisor(self, app):
@@ -105,7 +120,7 @@ class Engine:
 
     def compose(self, project, command, *options):
         """Return the exit code and the output of a command."""
-        app = project["name"]
+        app = _app_of(project)
         power.step(f"compose {command} of {app}")
         if command == "up":
             return self._up(project, starts="--no-start" not in options)
@@ -116,9 +131,9 @@ class Engine:
         return 0, ""
 
     def _up(self, project, starts):
-        app = project["name"]
+        app = _app_of(project)
         service = project["services"]["web"]
-        labels = {**service["labels"], naming.SERVICE_LABEL: "web", naming.PROJECT_LABEL: app}
+        labels = {**service["labels"], naming.SERVICE_LABEL: "web", naming.PROJECT_LABEL: project["name"]}
         labels["com.docker.compose.oneoff"] = "False"
         mounts = [self._mount(project, mount) for mount in service["volumes"]]
         if self.containers.get(app, {}).get("Labels") != labels:
@@ -139,10 +154,8 @@ class Engine:
         if mount["type"] == "bind":
             return _bind(mount["source"], mount["target"], not mount.get("read_only"))
         definition = project["volumes"][mount["source"]]
-        volume = self.add_volume(definition["name"], definition["labels"], definition["driver_opts"])
-        directory = (volume["Options"] or {}).get("device", volume["Mountpoint"])
-        names = {"Type": "volume", "Name": volume["Name"], "Source": volume["Mountpoint"]}
-        return _bind(directory, mount["target"]) | names
+        volume = self.add_volume(definition["name"], definition.get("labels"), definition.get("driver_opts"))
+        return _volume_mount(volume, mount["target"])
 
     # -- the Engine API ------------------------------------------------------------------------------------
 
@@ -169,30 +182,37 @@ class Engine:
             return getattr(self._swarm, kind)()
         info = {"DockerRootDir": layout.DEFAULT_DOCKER_ROOT}
         volumes = {"Volumes": list(self.volumes.values())}
-        return {"volumes": volumes, "info": info, "version": {"Arch": "arm64"}, "_ping": "OK"}[kind]
+        return {"volumes": volumes, "info": info, "version": {"Arch": "arm64"}, "_ping": "OK", "networks": []}[kind]
 
     def _inspect(self, kind, name):
         if kind == "distribution":
             return {"Descriptor": {"digest": self._swarm.tags[name]}}
+        if kind == "images" and name.startswith("sha256:"):
+            return {"Id": name, "Config": {}, "Descriptor": {"digest": name}}
         if kind == "images":  # every digest counts as pulled
             image_id = name.partition("@")[2] or self._tags.get(_short(name))
             return image_id and {"Id": image_id, "Config": {}}
         if kind == "containers" and (item := self.containers.get(name)):
             state = {"Status": item["State"], "Running": item["State"] in ("running", "paused"), "Restarting": False}
             state |= {"StartedAt": LONG_AGO, "FinishedAt": LONG_AGO, "Error": "", "OOMKilled": False, "ExitCode": 1}
-            return {**item, "Config": item, "State": state}
+            return {**item, "Config": item, "State": state, "Name": item["Names"][0], "Image": item["ImageID"]}
         return self.volumes.get(name) if kind == "volumes" else None
 
     def _change(self, kind, route, parameters, body):
         name, _, action = route.rpartition("/")
         if kind == "volumes":
-            return self.add_volume(body["Name"], body["Labels"])
+            return self.add_volume(body["Name"], body.get("Labels"))
         if kind == "nodes":
             self._swarm.labels[name] = body["Labels"]
         elif kind == "images":
             self._tags[_short(f"{parameters['repo']}:{parameters['tag']}")] = name
+        elif action == "update":
+            self.containers[name]["HostConfig"].update(body)
+        elif action == "rename":
+            self.containers[name]["Names"] = [f"/{parameters['name']}"]
         else:
-            self.containers[name]["State"] = {"pause": "paused", "unpause": "running"}[action]
+            states = {"pause": "paused", "unpause": "running", "stop": "exited", "start": "running"}
+            self.containers[name]["State"] = states[action]
         return {}
 
     def _delete(self, kind, name):
@@ -218,6 +238,15 @@ class Engine:
 def _bind(source, target, is_writable=True):
     """`Directory` is not Docker's: it is where the files are, also for a volume."""
     return {"Type": "bind", "Source": source, "Destination": target, "RW": is_writable, "Directory": source}
+
+
+def _volume_mount(volume, target):
+    directory = (volume["Options"] or {}).get("device", volume["Mountpoint"])
+    return _bind(directory, target) | {"Type": "volume", "Name": volume["Name"], "Source": volume["Mountpoint"]}
+
+
+def _app_of(project):
+    return project["services"]["web"]["labels"][naming.APP_LABEL]
 
 
 def _short(image):

@@ -1,4 +1,4 @@
-"""Cuts the power before each step of a restore and of a move, for an app with paths on its card and on a disk."""
+"""Cuts the power before each step of a restore, a move and an import, for an app on its card and a disk."""
 
 import itertools
 
@@ -9,6 +9,7 @@ from tests.search.home import APPS, MASTER, STORAGE, WORKER
 from tests.search.household import Cut, household
 
 MOUNTS = {f"{STORAGE}/photos": "own"}
+FIRST_UNDONE = 130  # the earlier steps of an import are the same whether or not it is undone
 # By default, the machine that makes the step.
 VICTIMS = ["", *(pytest.param(victim, marks=pytest.mark.long) for victim in ("all", "workstation", "space"))]
 
@@ -86,3 +87,38 @@ def test_the_move_of_a_group_ends_on_one_node_and_the_same_command_completes_it(
             assert added <= home.files_in("/srv/films", WORKER), step
             assert not owner.status(home.world), step
     assert len(outcomes) == 2
+
+
+def cut_import(host, differs, victim, steps):
+    """Cut an import onto the worker, and repeat it. Return the values of "the original ran in between"."""
+    outcomes = set()
+    for step in steps:
+        with household() as home:
+            home.run_original("photos", host)
+            if not home.import_original(WORKER, differs, cut=Cut(step, victim)).cut_at:
+                break
+            outcomes.add(home.original.is_running)
+            home.import_original(WORKER)
+            assert home.node_of("photos") == WORKER, step
+            assert not home.problem_of("photos"), step
+            assert not owner.status(home.world), step
+    return outcomes
+
+
+IMPORTS = pytest.mark.parametrize("differs", [False, True], ids=["finished", "undone"])
+OLD_HOSTS = pytest.mark.parametrize("host", [MASTER, WORKER], ids=["elsewhere", "in place"])
+
+
+@IMPORTS
+@OLD_HOSTS
+def test_an_import_loses_no_write_at_some_cuts_and_the_same_command_completes_it(host, differs):
+    steps = itertools.count(FIRST_UNDONE if differs else 0, 23)
+    assert False in cut_import(host, differs, "", steps)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("victim", ["", "all", "workstation"])
+@IMPORTS
+@OLD_HOSTS
+def test_an_import_loses_no_write_and_the_same_command_completes_it(host, differs, victim):
+    assert False in cut_import(host, differs, victim, itertools.count(FIRST_UNDONE if differs else 0))

@@ -6,14 +6,18 @@ D1 to D14 were found by hand, and the last sections by a trial and by the search
 
 import functools
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
+from omega.apps.node.importing import answers, originals
+from omega.core import files
 from tests.search import owner
 from tests.search.home import MASTER, STORAGE, WORKER, volume_of
 from tests.search.household import Cut
 from tests.search.mutations import MUTATIONS
 from tests.search.oracle import Violation
+from tests.search.owner import Command, Compose
 
 FILMS = "/srv/films"
 PHOTOS = f"{STORAGE}/photos"
@@ -367,3 +371,50 @@ def test_a_restore_replaces_the_own_data_of_the_nodes_version_also_if_the_master
     cut(home.deploy("photos", {PHOTOS: "ro", FILMS: "own"}, variable=1, cut=Cut("answer .*record_store.save$")))
     home.run("backup now pi2")
     assert any(PHOTOS in line and "replaces" in line for line in done(home.run("restore app photos --allow=all")).plan)
+
+
+def test_an_import_whose_undo_was_cut_does_not_take_its_own_copy_for_other_data(home):
+    home.run_original("photos", "pi1")
+    assert home.import_original("pi2", differs=True, cut=Cut("os.rename .*rpiomega-kept/.*writes.log")).cut_at
+    home.import_original("pi2")
+
+
+def test_an_interrupted_import_does_not_take_its_copy_of_an_external_volume_for_other_data(home):
+    home.run_original("photos", "pi1", external="media")
+    assert home.import_original("pi2", cut=Cut("call .*set_phase")).cut_at
+    home.import_original("pi2")
+
+
+def test_an_import_is_no_success_if_the_original_runs_again(home):
+    home.run_original("photos", "pi1")
+
+    def start_original():
+        if "photos" in home.world.swarm.supervisors:
+            home.original.container["State"] = "running"
+
+    command = Command("import pi1 photos --node pi2 --allow=all", home.original.compose)
+    with mock.patch.object(answers, "_probe", home.original.answers):
+        owner.execute(home.world, command, start_original)
+    assert home.original.is_running
+    assert command.error
+
+
+def test_an_old_host_cannot_pass_its_project_off_as_the_interrupted_import_of_another_app(home):
+    other = owner._project("photos", Compose(), Path("/elsewhere"))
+    with mock.patch.object(owner, "_project", lambda *_: other):
+        home.deploy("photos", node="pi2")
+    record = home.world.swarm.supervisors["photos"]
+    with home.world.nodes["pi1"].entered():
+        home.world.engine.add_original("photos", "/srv/photos", {"/db": "photos_db"}, {})["State"] = "exited"
+        files.write("/srv/photos/compose.yaml", "")
+        originals._write("photos", originals.Handover(originals.HANDED_OVER, "pi2"))
+    assert home.run("import pi1 photos --allow=all").error
+    assert home.world.swarm.supervisors["photos"] == record
+
+
+def test_an_app_that_answers_otherwise_after_a_resumed_import_can_be_removed(home):
+    home.run_original("photos", "pi1")
+    assert home.import_original("pi2", differs=True, cut=Cut("call .*await_same")).cut_at
+    assert home.import_original("pi2", differs=True).error
+    assert not home.run("rm photos").error
+    assert not home.is_running("photos")

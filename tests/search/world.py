@@ -55,6 +55,7 @@ class World:
         self.swarm = Swarm(ADDRESSES)
         self.engines = {node: Engine(self.swarm, functools.partial(run_program, node)) for node in NODES}
         self.tasks = {}  # {(node, app): whether that supervisor has started its app}
+        self.listed = {}  # the `apps` of the site file, as far as an import has added them
         self._sleeps = 0
         self._stack = contextlib.ExitStack()
         bucket = self._stack.enter_context(tempfile.TemporaryDirectory())
@@ -100,7 +101,8 @@ class World:
             patch.setattr(mounts, "MOUNTINFO", "/proc/thread-self/mountinfo")
             patch.setattr(mounts, "_parse", _parse_mount)
             patch.setattr(mount_health, "call_with_timeout", lambda key, function, timeout: function())
-            patch.setattr("omega.plans.copier.ThreadPoolExecutor", _SameThread)
+            for module in ("plans.copier", "plans.importing", "apps.node.importing.originals"):
+                patch.setattr(f"omega.{module}.ThreadPoolExecutor", lambda *_: _SameThread())
             patch.setattr(journal, "RESERVE", 1 << 18)
             patch.setattr(os, "sync", lambda: None)
             yield
@@ -260,6 +262,8 @@ def _parse_mount(line, parse=mounts._parse):
 
 
 class _SameThread(contextlib.AbstractContextManager):
+    map = staticmethod(map)
+
     def submit(self, function, *args):
         future = Future()
         future.set_result(function(*args))
