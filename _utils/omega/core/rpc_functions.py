@@ -37,6 +37,7 @@ FUNCTIONS = (
     "omega.apps.node.importing.arrival.create_volume",
     "omega.apps.node.importing.arrival.directory_of",
     "omega.apps.node.importing.arrival.install",
+    "omega.apps.node.importing.arrival.remove_containers",
     "omega.apps.node.importing.arrival.withdraw",
     "omega.apps.node.importing.originals.resume",
     "omega.apps.node.importing.originals.set_phase",

@@ -107,7 +107,7 @@ class CopyAhead(Operation):
     def run(self, cluster: Cluster) -> None:
         newcomer = self.newcomer
         if newcomer.leftovers:
-            _withdraw(cluster, self.node, newcomer.name, newcomer.leftovers)
+            _withdraw(cluster, self.node, newcomer.version, newcomer.leftovers)
         if newcomer.transfers:
             for machine in {self.host, self.node}:
                 cluster.call(machine, rsync.install_packages)
@@ -209,7 +209,7 @@ class Install(Operation):
         # Nothing runs on the node, so a dead one must not keep the originals from starting.
         with contextlib.suppress(Failure):
             for newcomer in reversed(self._installed):
-                _withdraw(cluster, self.stop.node, newcomer.name, newcomer.trees)
+                _withdraw(cluster, self.stop.node, newcomer.version, newcomer.trees)
         return ""
 
 
@@ -238,7 +238,7 @@ class Start(Operation):
     def undo(self, cluster: Cluster) -> str:
         try:
             for name in reversed(self._started):
-                cluster.call(self.node, release.uninstall, name)
+                cluster.call(self.node, arrival.remove_containers, name)
         except Failure as error:  # the node may still run the app, with newer data than the original's
             error.hint = f"the originals stay stopped, and no data is lost; when {self.node} is back, {AGAIN}"
             raise
@@ -276,6 +276,6 @@ def require_same_answers(
         raise Refused("other_answers", cause, "see `rpiomega help import troubleshooting`")
 
 
-def _withdraw(cluster: Cluster, node: str, app: str, trees: list[Tree]) -> None:
-    for line in cluster.call(node, arrival.withdraw, app, trees):
+def _withdraw(cluster: Cluster, node: str, version: AppVersion, trees: list[Tree]) -> None:
+    for line in cluster.call(node, arrival.withdraw, version, trees):
         cluster.say(f"{node} has {line}")

@@ -115,7 +115,7 @@ def of_new_directories(name: str, paths: Collection[str]) -> set[str]:
 def problems(project: Project) -> Iterator[str]:
     """Yield what no permission allows: links out of the project and out of its site folder, and reserved labels."""
     limits = [os.path.realpath(folder) for folder in (project.folder, project.site_folder) if folder]
-    for path in _workstation_paths(project):
+    for path in workstation_paths(project):
         target = os.path.realpath(path)
         if within(os.path.normpath(path), str(project.folder)) and not any(within(target, limit) for limit in limits):
             yield f"{path} leads out of the project, to {target}; replace the link with a copy, or name its target"
@@ -132,7 +132,7 @@ def _of_workstation(project: Project) -> Iterator[Permission]:
     for name in project.shell_variables:
         yield Permission(f"env:{name}", "gets this variable of your shell")
     ssh_keys = os.path.realpath(Path.home() / ".ssh")
-    for path in _workstation_paths(project):
+    for path in workstation_paths(project):
         if not path.is_absolute() or (os.path.exists(path) and not _is_own(project, path)):
             has_keys = mounts.overlap(os.path.realpath(path), ssh_keys)
             yield Permission(f"file:{_shown(project, path)}", ROOT if has_keys else "gets it from this machine")
@@ -164,7 +164,7 @@ def _public_routes(service: dict[str, Any], labels: Mapping[str, str]) -> Iterat
             yield entry["name"]
 
 
-def _workstation_paths(project: Project) -> Iterator[Path]:
+def workstation_paths(project: Project) -> Iterator[Path]:
     """Yield the files and directories whose content can reach a node."""
     yield from project.inputs
     for source, _ in project.bind_mounts:

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 import yaml
 
-from omega.apps.node.importing import survey
+from omega.apps.node.importing import originals, survey
 from omega.apps.node.importing.survey import Container, Mount, Original, PathFacts, Survey
 from omega.core import rpc
 from omega.plans.importing import Transfer
@@ -15,7 +15,9 @@ from rpiomega.actions.importing import data, fetch, override
 from rpiomega.actions.importing.candidate import Candidate, OldHost
 from rpiomega.actions.importing.data import COPIED, EXTERNAL, FOUND, HOST_PATH, IN_FOLDER, STAYS, DataPath
 from rpiomega.actions.importing.destination import Destination, without_nested
+from rpiomega.actions.importing.examine import Examination
 from rpiomega.apps.app import convert
+from rpiomega.errors import BadInput
 
 FOLDER = "/home/pi/shop"
 
@@ -134,6 +136,32 @@ def test_a_host_cannot_name_a_path_that_leaves_the_mirror(path):
         rpc.decode_result(survey.list_files, {path: 1})
 
 
+@pytest.mark.parametrize(
+    "service",
+    [
+        {"env_file": [{"path": "../../secrets/keys", "required": False}]},
+        {"env_file": [{"path": "../../${WHERE:-secrets}/keys", "required": False}]},
+        {"build": "../../secrets"},
+    ],
+)
+def test_a_project_gets_no_file_of_the_workstation(examine, tmp_path, service):
+    (tmp_path / "site/secrets").mkdir(parents=True)
+    (tmp_path / "site/secrets/keys").write_text("KEY=secret")
+    with pytest.raises(BadInput, match="secrets"):
+        examine(service)
+
+
+def test_a_host_cannot_reopen_the_import_of_a_listed_app():
+    def is_imported(listed):
+        session = SimpleNamespace(site=SimpleNamespace(apps=listed))
+        examination = SimpleNamespace(cluster=SimpleNamespace(session=session), _deployed={"shop"})
+        original = Original("shop", FOLDER, [], [], [], originals.Handover(originals.HANDED_OVER, "pi1"))
+        return Examination.is_imported(examination, original)
+
+    assert is_imported({"shop"})
+    assert not is_imported(set())
+
+
 def destination(items, there, node="pi1", free=10**12):
     """Return the node for a project with these `DataPath`s. `there`: {path: whether the node has files in it}."""
 
@@ -167,6 +195,15 @@ def media(**fields):
 def test_an_app_never_starts_on_other_data_or_none(item, has_files, node, fate, is_refused):
     problems = destination([item], {"/srv/media": has_files}, node).problems()
     assert (item.fate, bool(problems)) == (fate, is_refused)
+
+
+@pytest.mark.parametrize(
+    ("path", "is_asked"),
+    [("/srv/media", False), ("/root/.ssh", True), ("/usr/local/bin", True), ("/srv/rpiomega-data/a/volumes/b", True)],
+)
+def test_a_copy_to_a_path_of_the_system_needs_a_permission_even_if_it_is_only_read(path, is_asked):
+    item = media(origin=path, is_writable=False)
+    assert bool(destination([item], {}).permissions([item])) == is_asked
 
 
 def test_data_that_does_not_fit_is_refused():

@@ -104,7 +104,7 @@ class Machines(Cluster):
     def _await_same(self, *_):
         return self.differences
 
-    def _uninstall(self, _app):
+    def _remove_containers(self, _app):
         self.running.discard("new")
 
     def _withdraw(self, *_):

@@ -322,6 +322,7 @@ def start_received(name: str) -> None:
     """After `receive`: install the uploaded files, and start the containers. Wait neither for them nor a supervisor."""
     app = App(name)
     with app.locked():
+        finish_renames(app)
         version = app.installed()
         if not version:
             raise Failure(f"this node does not have {name}", "run the same command again")

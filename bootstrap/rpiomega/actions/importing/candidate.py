@@ -38,6 +38,7 @@ class Candidate:
     :param project: as last loaded: at first from its own files, and then with the `override`
     :param record: that of a dry run on `node`
     :param notes: what will differ
+    :param is_finished: this command has imported it
     """
 
     original: Original
@@ -52,6 +53,7 @@ class Candidate:
     permissions: dict[str, str] = field(default_factory=dict)
     notes: list[str] = field(default_factory=list)
     problems: list[str] = field(default_factory=list)
+    is_finished: bool = False
 
     @property
     def name(self) -> str:

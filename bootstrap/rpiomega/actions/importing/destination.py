@@ -7,13 +7,15 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from omega.apps import naming
+from omega.apps.mounts import Mount
 from omega.apps.node.checkpoints import proposals, store
 from omega.apps.node.checkpoints.model import INCOMING
 from omega.apps.node.importing import arrival, survey
 from omega.apps.node.transfer import rsync
+from omega.apps.permissions import ROOT
 from omega.apps.trees import Tree, covered, outermost
 from omega.apps.version import AppVersion
-from omega.core import units
+from omega.core import layout, units
 from omega.core.errors import Refused
 from omega.core.service_data import within
 from omega.plans.cluster import Cluster
@@ -78,7 +80,9 @@ class Destination:
         if item.volume not in self._survey.volumes:
             return COPIED
         directory = self._cluster.query(self._node, arrival.directory_of, item.volume)
-        if self._cluster.query(self._node, survey.describe, [directory], False)[directory].has_content:
+        if self._former:  # the interrupted import has found it empty
+            self._former.append(Tree(directory))
+        elif self._cluster.query(self._node, survey.describe, [directory], False)[directory].has_content:
             self._problems.append(f"{self._node} already has a {item.label} with other data; remove that first")
         return COPIED
 
@@ -109,6 +113,16 @@ class Destination:
         for item in candidate.data:
             if item.fate == FOUND and item.place == HOST_PATH and not item.facts.is_share:
                 yield f"{self._node} has its own {item.label}, which is not compared with the original"
+
+    def permissions(self, data: Sequence[DataPath]) -> dict[str, str]:
+        """Return {name: effect} for the copies that could take the node over, however the project mounts them."""
+        found = {}
+        for item in data:
+            if item.fate == COPIED and item.place == HOST_PATH and _path_of(item) in self._paths:
+                path = self._paths[_path_of(item)].real
+                if Mount(path, writable=True).is_system or within(path, layout.APP_DATA):
+                    found[f"path:{path}"] = ROOT
+        return found
 
     def _network_problems(self) -> Iterator[str]:
         """A node creates a missing external network as a plain bridge, which has other addresses."""

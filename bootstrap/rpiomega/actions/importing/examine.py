@@ -108,8 +108,12 @@ class Examination:
 
     def is_imported(self, original: Original) -> bool:
         """Return whether an earlier import has finished, and its app still exists."""
-        is_finished = original.handover is not None and original.handover.phase == originals.FINISHED
-        return is_finished and original.name in self._deployed
+        if not original.handover or original.name not in self._deployed:
+            return False
+        # The host could claim any phase, to get its files deployed on the data of a listed app.
+        is_listed = original.name in self.cluster.session.site.apps
+        phase = original.handover.phase
+        return phase == originals.FINISHED or (phase == originals.HANDED_OVER and is_listed)
 
     # -- each project --------------------------------------------------------------------------------------
 
@@ -117,7 +121,8 @@ class Examination:
         candidate = Candidate(original, is_resumed=self._is_handed_over(original))
         with _noting_problems(candidate):
             records.require_own(self.cluster.session, original.name)
-            if original.name in self._deployed and not candidate.is_resumed:
+            deployed = self._deployed.get(original.name)
+            if deployed and not (candidate.is_resumed and self._is_from_an_import(deployed.source)):
                 hint = f"remove that with `rpiomega rm {original.name}`, which keeps its data, or rename the project"
                 raise BadInput(f"the cluster already has an app or a stack {original.name}", hint)
             others = [other for other in self.host.survey.projects if other is not original]
@@ -138,6 +143,10 @@ class Examination:
         if handover.node not in self.cluster.site.addresses:
             return False
         return self.cluster.query(handover.node, control.read_state, original.name) is not None
+
+    def _is_from_an_import(self, source: str) -> bool:
+        folder = listing.site_folder(self.cluster.session)
+        return (folder / source).is_relative_to(folder / fetch.APPS)
 
     def _read_data(self, candidate: Candidate, project: Project) -> None:
         original = candidate.original
@@ -216,6 +225,7 @@ class Examination:
             group[0].problems += destination.problems()
             for candidate in group:
                 candidate.notes += destination.notes(candidate)
+                candidate.permissions = destination.permissions(candidate.data)
                 with _noting_problems(candidate):
                     self._preview_deployment(candidate)
         if len(group) > 1:
@@ -257,7 +267,7 @@ class Examination:
             assert candidate.record
             others = [footprint for footprint in footprints if footprint.name != candidate.name]
             shared = permissions.compare(candidate.name, None, candidate.record, others).wanted
-            candidate.permissions = candidate.record.permissions | shared
+            candidate.permissions = candidate.record.permissions | shared | candidate.permissions
             candidate.notes += data.other_users(candidate.data, left_behind)
 
     # -- the deployment ------------------------------------------------------------------------------------

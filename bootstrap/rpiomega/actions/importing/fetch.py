@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import itertools
 import os
 import posixpath
 from collections.abc import Collection, Iterable, Iterator
@@ -18,7 +19,7 @@ from omega.core import compose_file, files, units
 from omega.core.service_data import within
 from omega.plans.cluster import Cluster
 from rpiomega.actions.importing.data import IN_FOLDER, DataPath
-from rpiomega.apps import compose, inputs, sources
+from rpiomega.apps import compose, inputs, permissions, sources
 from rpiomega.apps.compose import Project
 from rpiomega.errors import BadInput
 
@@ -139,7 +140,20 @@ class ProjectFiles:
         if with_override:
             paths.append(site_folder / self.override_path)
         env_files = [site_folder / self.site_path(path) for path in _named_env_files(self.original)]
-        return _load(self.original.name, paths, env_files, self.profiles)
+        project = _load(self.original.name, paths, env_files, self.profiles)
+        self._require_fetched(project, site_folder)
+        return project
+
+    def _require_fetched(self, project: Project, site_folder: Path) -> None:
+        """The original has read nothing of this machine, and the import's one question does not cover that."""
+        fetched = {site_folder / self.site_path(place) for place in self.places.values()}
+        for path in permissions.workstation_paths(project):
+            real = Path(os.path.realpath(path))
+            if path.is_absolute() and real.is_relative_to(project.folder):
+                continue
+            found = (item for item in itertools.chain([real], real.rglob("*")) if item.is_file())
+            if not path.is_absolute() or not all(item in fetched for item in found):
+                raise BadInput(f"it would read {path} on this machine", "name a file in the project's folder instead")
 
 
 def fetch_project(mirror: Mirror, original: Original, others: Collection[Original]) -> tuple[ProjectFiles, Project]:

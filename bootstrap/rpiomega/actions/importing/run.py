@@ -29,6 +29,8 @@ from rpiomega.remote.node import Node
 from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import Pool, SshError
 
+GO_BACK = "`rpiomega help import what-happens-to-the-originals`"
+
 
 def import_projects(session: Session, request: ImportRequest) -> None:
     """Show what the import of a host's projects would do, ask once, and import them. A dry run only shows it.
@@ -130,7 +132,7 @@ def _import_all(examination: Examination, groups: Sequence[Group]) -> list[str]:
             raise
         except Failure as error:
             session.warn(f"error: {error}", *getattr(error, "__notes__", []))
-            failed += [candidate.name for candidate in group if candidate.name not in session.site.apps]
+            failed += [candidate.name for candidate in group if not candidate.is_finished]
     done = [candidate.name for group in groups for candidate in group if candidate.name not in failed]
     if done:
         host = examination.host.name
@@ -193,12 +195,15 @@ def _finish(examination: Examination, candidate: Candidate, deployment: AppDeplo
     handover = candidate.original.handover
     assert candidate.project
     try:
+        deployment.run_imported()  # first, because `rm` needs the record
         if candidate.is_resumed and handover and not deployment.previous:
             version = deployment.facts.record.version
             importing.require_same_answers(cluster, node, version, handover.answers, examination.request.timeout)
-        deployment.run_imported()
         listing.remember(session, candidate.project)
         cluster.call(examination.host.name, originals.set_phase, [candidate.name], originals.FINISHED)
     except Failure as error:
         error.add_note(f"{node} has the newest data of {candidate.name}, and its original stays stopped: {AGAIN}")
+        if error.kind == "other_answers":
+            error.add_note(f"that accepts its answers; to go back instead: rpiomega rm {candidate.name} ({GO_BACK})")
         raise
+    candidate.is_finished = True

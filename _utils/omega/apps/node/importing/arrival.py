@@ -10,6 +10,7 @@ from omega.apps.node import data_phases, release
 from omega.apps.node.checkpoints import store
 from omega.apps.node.checkpoints.model import FAILED
 from omega.apps.node.importing.survey import AbsolutePath
+from omega.apps.node.journal import SETTING_ASIDE, ReleaseJournal
 from omega.apps.node.runtime import BACKUP_LOCK, App, engine
 from omega.apps.node.transfer import directory, rsync
 from omega.apps.trees import Tree
@@ -53,15 +54,31 @@ def install(
     return kept
 
 
-def withdraw(name: str, trees: list[Tree]) -> list[str]:
-    """Remove an app whose original counts again, and set these trees aside. Return `release.Activation.kept`."""
-    release.uninstall(name)
+def remove_containers(name: str) -> None:
+    """Stop an app, and free the names of its containers. It stays installed, so an import can still go on with it."""
     app = App(name)
-    with app.locked(), app.locked(BACKUP_LOCK):
-        trees = [tree for tree in trees if tree.has_files()]
-        if not trees:
-            return []
+    with app.locked():
+        if version := app.installed():
+            app.remove_containers(version)
+
+
+def withdraw(version: AppVersion, trees: list[Tree]) -> list[str]:
+    """
+    Remove an app whose original counts again, and set these trees aside. Return `release.Activation.kept`.
+
+    The journal makes that one step: without its version, the next import would take the app's data for another's.
+    """
+    release.settle(version.name)
+    trees = [tree for tree in trees if tree.has_files()]
+    if not trees:
+        release.uninstall(version.name)
+        return []
+    remove_containers(version.name)
+    app = App(version.name)
+    with app.locked():
         checkpoint = data_phases.create_aside(app, FAILED, trees, "", time.time())
-        store.set_aside(app, checkpoint)
-        data_phases.remove_emptied(checkpoint)
+        entry = ReleaseJournal(SETTING_ASIDE, version, version, 0.0, checkpoint=checkpoint, starts=False)
+        with app.locked(BACKUP_LOCK):
+            entry.enter(entry.phase)
+        release.finish_renames(app)
         return store.describe_kept(app, checkpoint.release)
