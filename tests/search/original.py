@@ -126,7 +126,7 @@ class Original:
             return
         self._of_app.append(serial)
         self._has_shared |= node == self.host
-        if self.differs:
+        if self.differs or self.world.nodes[node].full:
             self._may_be_kept.add(serial)
 
     def _read(self, node, container):

@@ -98,6 +98,8 @@ def cut_import(host, differs, victim, steps):
             if not home.import_original(WORKER, differs, cut=Cut(step, victim)).cut_at:
                 break
             outcomes.add(home.original.is_running)
+            if home.troubled_steps:
+                home.repair()
             home.import_original(WORKER)
             assert home.node_of("photos") == WORKER, step
             assert not home.problem_of("photos"), step
@@ -117,7 +119,7 @@ def test_an_import_loses_no_write_at_some_cuts_and_the_same_command_completes_it
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("victim", ["", "all", "workstation"])
+@pytest.mark.parametrize("victim", ["", "all", "workstation", "space"])
 @IMPORTS
 @OLD_HOSTS
 def test_an_import_loses_no_write_and_the_same_command_completes_it(host, differs, victim):

@@ -418,3 +418,19 @@ def test_an_app_that_answers_otherwise_after_a_resumed_import_can_be_removed(hom
     assert home.import_original("pi2", differs=True).error
     assert not home.run("rm photos").error
     assert not home.is_running("photos")
+
+
+def test_an_app_does_not_move_onto_the_volume_of_its_original(home):
+    home.run_original("films", "pi2")
+    home.import_original("pi2")
+    done(home.run("move films --to pi1"))
+    done(home.run("rm films --volumes"))
+    done(home.deploy("films", {FILMS: "own"}, node="pi1"))
+    assert home.run("move films --to pi2").error
+
+    engine = home.world.engines["pi2"]
+    del engine.containers["films_original"]
+    assert home.run("move films --to pi2").error
+    del engine.volumes["films_db"]
+    home.original = None
+    done(home.run("move films --to pi2"))

@@ -424,6 +424,10 @@ def target_problems(version: AppVersion, node: str, report: NodeReport, copied: 
     """Yield what an app would lack on another node, besides its data and the directories `copied`."""
     for problem in report.problems:
         yield f"{node}: {problem}"
+    # Only a deployment renames or adopts volumes. Otherwise Docker would mount the old ones, with their old data.
+    if report.adopted or (report.has_original and not version.is_beside_original):
+        hint = "once you no longer need them, run `docker compose down --volumes` in their folder"
+        yield f"{node} has containers or volumes of {version.name} from plain Compose: {hint}"
     for path in report.new_paths:
         is_copied = any(within(path, root) for root in (*version.data_roots(), *copied))
         if version.paths().get(path) in ("read-only", SHARED) and not is_copied:

@@ -77,9 +77,16 @@ def inspect(version: AppVersion, is_import: bool = False) -> NodeReport:
 
     :param is_import: the app's original will be stopped, and its external volumes will be copied
     """
-    has_original = bool(originals.read(version.name))
+    has_original = _has_original(version)
     report = _inspect(version.beside_original() if has_original else version, is_import)
     return replace(report, has_original=has_original)
+
+
+def _has_original(version: AppVersion) -> bool:
+    """The record of an import stays when the owner removes the original."""
+    if not originals.read(version.name):
+        return False
+    return bool(originals.containers_of(version.name) or storage.plain_volumes(version))
 
 
 def _inspect(version: AppVersion, is_import: bool) -> NodeReport:
