@@ -50,6 +50,7 @@ nav:
       - how-to/build.md
       - how-to/ci.md
       - how-to/ingress.md
+      - how-to/proxy.md
       - how-to/away.md
       - how-to/public.md
       - how-to/names.md
@@ -67,6 +68,7 @@ nav:
       - how-to/maintenance.md
       - how-to/upgrade.md
       - how-to/reset.md
+      - how-to/salt.md
       - how-to/masterless.md
       - how-to/troubleshooting.md
   - Reference:

@@ -2,7 +2,8 @@
 Install and configure the Docker Engine.
 
 A change that stops the engine takes a cluster-wide lock and waits until the swarm can spare the node. Managers
-therefore restart one at a time, even if states are applied to all nodes at once.
+therefore restart one at a time, even if states are applied to all nodes at once. The owner's containers are started
+again afterwards, also those without a restart policy.
 """
 
 import contextlib
@@ -11,7 +12,7 @@ import os
 
 from omega.consul import client, engine_lock
 from omega.core import apt, apt_rules, files
-from omega.docker import config, data
+from omega.docker import config, data, unmanaged
 from omega.docker import engine as docker_engine
 from omega.docker import packages as docker_packages
 from omega.docker import settings as docker_settings
@@ -197,4 +198,10 @@ def _probe_engine():
 
 
 def _with_engine_lock(action, base_url=docker_engine.SOCKET):
-    return engine_lock.with_lock(__opts__["id"], action, lambda: client.from_salt(__opts__, __pillar__), base_url)
+    def restart():
+        containers = unmanaged.running(base_url)
+        problem = action()
+        not_started = unmanaged.start_again(containers, base_url)  # also after a rollback
+        return problem or "; ".join(not_started) or None
+
+    return engine_lock.with_lock(__opts__["id"], restart, lambda: client.from_salt(__opts__, __pillar__), base_url)

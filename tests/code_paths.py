@@ -138,6 +138,11 @@ LONG_FILES = {
         "_utils/omega/monitoring",
         "bootstrap/*/health/dashboard/*.py",
     ],
+    "lab/test_import_home.py": [
+        "_utils/omega/apps/node/importing",
+        "_utils/omega/plans/importing.py",
+        "tests/lab/lived_in*",
+    ],
     "lab/test_ingress_lab.py": [
         "salt/acme",
         "salt/ingress",
@@ -147,6 +152,7 @@ LONG_FILES = {
         "_utils/omega/names",
         "bootstrap/*/certificate.py",
     ],
+    "lab/test_own_proxy_lab.py": ["salt/firewall", "salt/keepalived", "_utils/omega/apps/node/address"],
     "lab/test_isolation.py": [
         "salt/firewall",
         "salt/reactor",
@@ -160,6 +166,7 @@ LONG_FILES = {
     "lab/test_network_stacks.py": ["bootstrap/*/node/network/*", "bootstrap/*/static_address.py", "salt/arp"],
     "lab/test_new_router.py": ["*/renumber*.py", "bootstrap/*/remote/link_local.py", "bootstrap/*/remote/locate.py"],
     "lab/test_new_release.py": ["bootstrap/*/salt_pip.py", "*/restic_release.py", "_utils/omega/backup/install.py"],
+    "lab/test_own_states_lab.py": ["_pillar/rpiomega_site.py", "bootstrap/*/site_sync.py", "docs/how-to/salt.md"],
     "lab/test_one_board.py": [
         "salt/memory",
         "*/autostart.*",

@@ -119,6 +119,10 @@ HARMFUL_RELEASE = """
 printf '#!/bin/sh\\necho converted > /mosquitto/data/mosquitto.db\\nexit 1\\n' > $out/usr/sbin/mosquitto
 chmod +x $out/usr/sbin/mosquitto
 """
+OWN_FILES = {
+    "salt/top.sls": "base: {'*': [greeting]}\n",
+    "salt/greeting.sls": "/etc/greeting: {file.managed: [contents: hello]}\n",
+}
 # A stack with data, which names its node (VICTIM), and is restored by other code than an app.
 PINNED = """\
 services:
@@ -138,6 +142,18 @@ services:
     command: sh -c "echo start >> /photos/log && sync /photos/log && exec sleep infinity"
     init: true
     volumes: [/mnt/photos:/photos]
+"""
+# A project of plain Compose.
+DIARY = """\
+services:
+  main:
+    image: python:3-slim
+    command: python -m http.server -d /data 8000
+    init: true
+    restart: always
+    ports: ["8075:8000"]
+    volumes: [data:/data]
+volumes: {data: {}}
 """
 ADD_PHOTO_DISK = """
 mkfs.ext4 -q /var/lib/photos.img 64M
@@ -246,9 +262,20 @@ def test_an_edit_enables_backups_and_alerts(cluster):
     usb_disk.attach(cluster.lab, MONITOR)
     cluster.edit_site(backup={"disk": usb_disk.MOUNT_POINT, "node": MONITOR, "bucket": BUCKET})
     cluster.edit_site(monitoring={"alerts": {"ntfy": "ntfy-url"}}, updates={"min_age": 0})
+    for name, text in OWN_FILES.items():
+        (cluster.lab.folder / name).parent.mkdir(exist_ok=True)
+        (cluster.lab.folder / name).write_text(text)
     assert "next: rpiomega backup init" in cluster.rpiomega("up").stderr
     cluster.must("backup", "init", *cluster.admin_key)
+
+    edited = "/etc/greeting: {file.managed: [contents: edited-on-the-master]}"
+    cluster.on(MASTER, f"echo '{edited}' > /srv/rpiomega/site/salt/greeting.sls")
+    refused = cluster.rpiomega("apply")
+    assert refused.returncode and f"+{edited}" in refused.stderr, refused.stdout + refused.stderr
+    cluster.must("site", "fetch")
     assert TOPIC not in cluster.must("apply")
+    greetings = remote.run_everywhere(cluster.lab, "cat /etc/greeting")
+    assert greetings == dict.fromkeys(cluster.names, "edited-on-the-master")
     cluster.must("alerts", "test")
     assert [message["title"] for message in phone.take_messages(1)] == ["Test alert"]
 
@@ -270,6 +297,8 @@ def test_a_second_admin_fetches_the_site(cluster, tmp_path):
 
     login = f"--from={lab.node_address(MASTER)}", f"--identity={lab.folder}/second_admin"
     as_second_admin("site", "add", "home", *login, f"--ssh-config={first_login}")
+    for name in OWN_FILES:
+        assert (tmp_path / "home" / name).read_text() == (lab.folder / name).read_text()
     for node in cluster.names:
         keys = as_second_admin("ssh", f"--ssh-config={only_known_hosts}", node, "--", "cat .ssh/authorized_keys")
         assert keys.splitlines() == sites.load(tmp_path / "home/site.sls").users.authorized_keys
@@ -361,11 +390,14 @@ def test_a_port_scan_finds_only_ssh_the_ingress_and_the_published_port(cluster):
     """The scan also sends a VXLAN packet to each UDP port, 4789 included."""
     web = f"{household.PORT}/tcp"
     with_web = cluster.running("web") if "ipvs" in cluster.lab.limits else cluster.names
+    ingress_address = cluster.lab.address(ingress.HOST)
 
     def scan(node):
         ipv4, *ipv6 = port_scan.addresses(cluster, node)
-        always = {"22/tcp", "80/tcp", "443/tcp", *["8081/tcp"] * (node == MONITOR)}  # the app's port, on its node
+        always = {"22/tcp", *["8081/tcp"] * (node == MONITOR)}  # the app's port, on its node
         assert port_scan.open_ports(cluster, node, ipv4) == (always | {web} if node in with_web else always)
+        if cluster.on(node, f"ip address show to {ingress_address}"):
+            assert port_scan.open_ports(cluster, node, ingress_address) - always - {web} == {"80/tcp", "443/tcp"}
         wlan = [cluster.lab.wlan_address(node)] if cluster.lab.release == "trixie" else []
         for address in ipv6 + wlan:
             assert {"22/tcp"} <= port_scan.open_ports(cluster, node, address) <= always | {web}
@@ -378,7 +410,7 @@ def test_a_container_reaches_no_port_of_the_cluster(cluster):
     """The master has the registry by now. test_isolation.py has the other attacks."""
     for node in (MONITOR, MASTER):
         found = port_scan.open_ports_from(cluster, MONITOR, "household-api", node, cluster.lab.node_address(node))
-        assert found - {f"{household.PORT}/tcp", "8081/tcp"} == {"22/tcp", "80/tcp", "443/tcp"}
+        assert found - {f"{household.PORT}/tcp", "8081/tcp"} == {"22/tcp"}
 
 
 @needs_shop
@@ -563,6 +595,34 @@ def test_ps_logs_exec_and_ssh(cluster):
     other = cluster.running("web")[-1]
     assert attach("exec", "front", "web", "--node", other, stdin="exit 7") == (7, "")
     assert attach("ssh", other, "--", "hostname; exit 3") == (3, f"{other}\n")
+
+
+def test_a_compose_project_is_imported_in_place_and_exported(cluster):
+    """test_import_home.py has a whole home with real programs, other boards, and power cuts."""
+    folder = "/home/pi/diary"
+    write = "echo first > /data/day && chown 1234:99 /data/day && chmod 640 /data/day"
+    read = "stat -c '%u:%g %a' /data/day && cat /data/day"
+
+    def plain_compose(node, *arguments):
+        return cluster.on(node, f"cd {folder} && {remote.quote('docker', 'compose', *arguments)}")
+
+    remote.run(cluster.lab, MONITOR, f"mkdir {folder} && printf %s {remote.quote(DIARY)} > {folder}/compose.yaml")
+    try:
+        plain_compose(MONITOR, "up", "--detach")
+        plain_compose(MONITOR, "exec", "-T", "main", "sh", "-c", write)
+        cluster.must("import", f"pi@{cluster.lab.node_address(MONITOR)}", "diary", "--node", MONITOR, "--yes")
+        assert (cluster.lab.folder / "apps/diary/compose.yaml").read_text() == DIARY
+        cluster.must("exec", "diary", "main", "--", "sh", "-c", "echo second >> /data/day")
+        assert cluster.on(MONITOR, "cat /var/lib/docker/volumes/diary_data/_data/day") == "first"
+
+        cluster.must("export", "diary", f"pi@{cluster.lab.node_address(VICTIM)}:{folder}")
+        plain_compose(VICTIM, "up", "--detach")
+        assert plain_compose(VICTIM, "exec", "-T", "main", "sh", "-c", read) == "1234:99 640\nfirst\nsecond"
+    finally:  # later steps expect no other app
+        cluster.rpiomega("rm", "diary", "--volumes", "--yes")
+        for node in (MONITOR, VICTIM):
+            cluster.on(node, f"cd {folder} && docker compose down --volumes && rm -r {folder}", check=False)
+    assert "diary" not in yaml.safe_load(cluster.lab.site_file.read_text())["rpiomega"].get("apps", {})
 
 
 @needs_programs

@@ -98,6 +98,7 @@ FUNCTIONS = (
     "omega.apps.records.source_store.read_names",
     "omega.apps.records.source_store.read_summary",
     "omega.apps.records.source_store.save",
+    "omega.core.small_files.read",
     "omega.master.unattended.notices.send",
     "rpiomega.node.steps.alerts.await_samples",
     "rpiomega.node.steps.alerts.deliver_test_alert",
@@ -137,6 +138,7 @@ FUNCTIONS = (
     "rpiomega.node.steps.service_list.list_swarm_services",
     "rpiomega.node.steps.services.is_swarm_manager",
     "rpiomega.node.steps.services.wait_for_services",
+    "rpiomega.node.steps.site_files.read_site_files",
     "rpiomega.node.steps.tunnel.probe_tunnel",
     "rpiomega.node.steps.usb_disk.list_usb_disks",
 )

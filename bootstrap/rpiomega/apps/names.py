@@ -97,7 +97,7 @@ class NameFacts:
     :param taken: {name without .local: its owner}
     :param domain: the site's
     :param pages: `CommonRecord.pages`
-    :param keeps_ingress_ports: it runs on a node without the ingress, where it can have the ports 80 and 443
+    :param keeps_ingress_ports: it gets a name and keeps the ports 80 and 443, as on a worker
     """
 
     option: NameOption = NameOption()
@@ -256,6 +256,8 @@ def _main_services(project: Project, name: str, facts: NameFacts) -> list[str]:
 def _plan_app_name(project: Project, facts: NameFacts) -> NamePlan:
     """Do the part of `plan_name` for the name of the whole app or stack."""
     option = facts.option
+    if option.name == NONE or _is_web_server_at_own_address(project, facts):
+        return NamePlan(project)
     name = option.name or host_name(project.name)
     candidates = _candidates(project, facts)
     if facts.remembered and not option.port:  # no other page inherits the name
@@ -266,11 +268,6 @@ def _plan_app_name(project: Project, facts: NameFacts) -> NamePlan:
         displaced = [item for item in _without_pages(unrouted, facts) if item.published in INGRESS_PORTS]
         project = _without_ingress_ports(project)
 
-    if option.name == NONE:
-        if displaced:
-            hint = "add `--ingress NAME`, publish another port, or choose a worker with --node"
-            raise BadInput("ports 80 and 443 of the managers belong to the ingress", hint)
-        return NamePlan(project)
     if not _wants_app_name(project, facts, name, displaced):
         return NamePlan(project)
     return _plan_route(project, facts, name, candidates, displaced)
@@ -287,6 +284,12 @@ def _wants_app_name(project: Project, facts: NameFacts, name: str, displaced: li
     if remembered and not (remembered.service in project.services and ingress.is_routed(project, remembered.service)):
         return True
     return not own and bool(displaced or not facts.pages)
+
+
+def _is_web_server_at_own_address(project: Project, facts: NameFacts) -> bool:
+    """Return whether an app without a route publishes 80 or 443 at its address, to which its name resolves."""
+    has_route = facts.option.name or facts.remembered or own_names(project, facts.domain)
+    return bool(project.address) and not has_route and any(map(ingress_ports, project.services.values()))
 
 
 def _plan_route(
@@ -337,7 +340,7 @@ def own_names(project: Project, domain: str) -> set[str]:
 
 
 def ingress_ports(service: dict[str, Any]) -> list[dict[str, Any]]:
-    """Return the entries of a service's `ports` that the ingress has on the managers."""
+    """Return the entries of a service's `ports` that a name replaces."""
     return [port for port in _tcp_ports(service) if _published(port) in INGRESS_PORTS]
 
 
@@ -436,7 +439,8 @@ def _without_ingress_ports(project: Project) -> Project:
     for key, service in model["services"].items():
         for port in ingress_ports(service):
             service["ports"].remove(port)
-            notes.append(f"service {key}: port {port['published']} is not published, since it belongs to the ingress")
+            change = f"service {key}: the ingress replaces port {port['published']}"
+            notes.append(f"{change}; to publish it, add `--ingress {NONE}`")
     return replace(project, model=model, notes=notes)
 
 

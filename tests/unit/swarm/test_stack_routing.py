@@ -115,6 +115,12 @@ def test_labels_for_another_installation_are_adapted(routing):
     assert networks(routed) == [OWN_NETWORK]
 
 
+def test_the_label_that_hides_a_supervisor_from_the_owners_traefik_does_not_disable_its_routes(routing):
+    supervisor = spec({SUPERVISOR_LABEL: "shop", f"{ROUTER}.rule": "Host(`a.local`)"})
+    supervisor["TaskTemplate"]["ContainerSpec"] = {"Labels": routes.HIDDEN_CONTAINER}
+    assert routing().routed(supervisor)["Labels"]["traefik.enable"] == "true"
+
+
 def test_only_the_supervisors_at_home_share_a_network(routing):
     site = {**SITE, "nodes": {"vps": {"remote": True}}}
     at_home, remote = (spec({SUPERVISOR_LABEL: "shop"}, network="host") for _ in range(2))
@@ -199,20 +205,6 @@ def test_a_route_that_cannot_work_is_refused(routing, labels, network):
     shop = routing()
     with pytest.raises(SwarmError, match="shop_web"):
         shop.check([shop.routed(spec({f"{ROUTER}.rule": "Host(`a.local`)", **labels}, network=network))], [])
-
-
-@pytest.mark.parametrize(
-    ("mode", "constraint", "is_refused"),
-    [
-        ("host", "node.role == manager", True),
-        ("ingress", "node.role == worker", True),
-        ("host", "node.role == worker", False),
-        ("host", "node.role!=manager", False),
-    ],
-)
-def test_a_port_of_the_ingress_is_available_only_on_workers(mode, constraint, is_refused):
-    traefik = publishing(SERVICE, "host", constraint)
-    assert bool(problems_of_creating(publishing("shop_web", mode, constraint), traefik)) == is_refused
 
 
 @pytest.mark.parametrize(("name", "mode"), [(SERVICE, "host"), ("shop_web", "ingress")])

@@ -88,6 +88,7 @@ class DeployRequest:
     no_backup: bool = False
     update: str = ""
     address: str = ""
+    proxy: str = ""
     ignore_missing: bool = False
     original: ImportedFrom | None = None
 

@@ -120,7 +120,7 @@ def with_answers(
     if not entry:
         return request
     listed = entry.model_dump(
-        include={"kind", "node", "ingress", "address", "replicate", "update", "with_registry_auth"}
+        include={"kind", "node", "ingress", "address", "proxy", "replicate", "update", "with_registry_auth"}
     )
     if previous:  # a move or a failover may have taken the app elsewhere
         del listed["node"]
@@ -216,6 +216,7 @@ def _entry(project: Project, record: DeploymentRecord, old: ListedApp | None) ->
         "kind": "app" if old.kind or compose.swarm_features(project) else None,
         "node": record.node,
         "address": _answer(record.version.address, project.address, old.address) or "",
+        "proxy": "ingress" if record.replaces_proxy else None,
         "replicate": _answer(record.version.replicate, project.replicate, old.replicate),
         "update": _answer(AUTO if record.auto_update else OFF, project.update, old.update),
         "with_registry_auth": old.with_registry_auth,
