@@ -110,7 +110,7 @@ def containers(lab, node):
         state = details["State"]
         service = labels["com.docker.compose.service"]
         times = [_seconds(state["StartedAt"]), _seconds(state["FinishedAt"])]
-        sources = [mount["Source"] for mount in details["Mounts"]]
+        sources = sorted(mount["Source"] for mount in details["Mounts"])
         if service in SERVICES:
             is_app = "rpiomega.app" in labels
             found.append(Container(node, details["Id"][:12], service, is_app, state["Pid"], *times, sources))

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import math
 import time
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -197,7 +198,7 @@ class Install(Operation):
         with ThreadPoolExecutor(PARALLEL_COPIES) as workers:
             list(workers.map(lambda copy_rest: copy_rest(), passes))
 
-        for copy in self.copies:
+        for copy in sorted(self.copies, key=_shortest_host_path):
             newcomer = copy.newcomer
             self._installed.append(newcomer)
             options = release.ReleaseOptions(0, ASIDE, newcomer.trees, copy.incoming, time.time())
@@ -211,6 +212,11 @@ class Install(Operation):
             for newcomer in reversed(self._installed):
                 _withdraw(cluster, self.stop.node, newcomer.version, newcomer.trees)
         return ""
+
+
+def _shortest_host_path(copy: CopyAhead) -> float:
+    """The app that brings a directory arrives before those that mount a part of it, and would claim that part."""
+    return min((len(tree.path) for tree in copy.newcomer.trees[1:]), default=math.inf)
 
 
 @dataclass

@@ -147,7 +147,8 @@ def test_projects_come_from_another_host_together_with_what_they_share(site):
     books = Original(site, old, "books", 8002)
     films.service["volumes"].append("../media:/media")
     films.service["environment"]["LOGS"] += " /media"
-    books.service["volumes"].append("../media:/media:ro")
+    books.service["volumes"].append("../media/books:/books")
+    books.service["environment"]["LOGS"] += " /books"
     films.up()
     books.up()
     running = films.containers()[0]["Image"]
@@ -160,7 +161,7 @@ def test_projects_come_from_another_host_together_with_what_they_share(site):
 
     films.assert_taken_over()
     books.assert_taken_over()
-    assert books.in_app("cat /media/log").startswith(films.logs()["/media"])
+    assert films.in_app("cat /media/books/log").startswith(books.logs()["/books"])
     assert site.master.docker.inspect_container("films-web-1")["Image"] == running
     assert (site.folder / "apps/films/compose.yaml").read_text() == old.run(f"cat {films.folder}/compose.yaml") + "\n"
     assert {"films", "books"} <= listed_apps(site).keys()

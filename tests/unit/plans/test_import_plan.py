@@ -149,6 +149,17 @@ def test_after_any_fault_the_record_names_the_side_with_the_newest_data(fault):
             assert machines.running == {"old"}
 
 
+def test_the_app_that_brings_a_directory_arrives_before_one_that_mounts_a_part_of_it():
+    machines = Machines()
+    arrived = []
+    machines._install = lambda version, *_: arrived.append(version.images) or []
+    inner = Newcomer(version_of("inner"), [], [Tree("/inner")])
+    outer = Newcomer(version_of("outer"), [], [Tree("/outer"), Tree("/srv/media")])
+    machines.installed = []
+    plan_import([inner, outer], "old", "new", 30).run(machines)
+    assert arrived == [["outer"], ["inner"]]
+
+
 def test_a_node_that_dies_before_the_handover_does_not_keep_the_original_down():
     machines = Machines()
     machines.faults[Call("new", "install")] = PARTITION

@@ -8,7 +8,7 @@ from urllib.parse import quote
 
 from omega.apps.node import data_phases, release
 from omega.apps.node.checkpoints import scope, store
-from omega.apps.node.checkpoints.model import FAILED
+from omega.apps.node.checkpoints.model import FAILED, Checkpoint
 from omega.apps.node.importing.survey import AbsolutePath
 from omega.apps.node.journal import SETTING_ASIDE, ReleaseJournal
 from omega.apps.node.runtime import BACKUP_LOCK, App, engine
@@ -16,6 +16,7 @@ from omega.apps.node.transfer import directory, rsync
 from omega.apps.trees import Tree
 from omega.apps.version import AppVersion
 from omega.core import files
+from omega.core.errors import Failure
 
 
 def create_volume(name: str) -> AbsolutePath:
@@ -48,13 +49,23 @@ def install(
         os.replace(f"{staging_of_file(place)}/{rsync.SINGLE_FILE}", place)
         os.rmdir(staging_of_file(place))
     app = App(version.name)
-    staged_folder = store.find(app, options.source).place_of(scope.folder_of(app.name))
-    os.makedirs(staged_folder, 0o700, exist_ok=True)  # all its data may stay in host paths
+    incoming = store.find(app, options.source)
+    _require_room(app, incoming)
+    os.makedirs(incoming.place_of(scope.folder_of(app.name)), 0o700, exist_ok=True)  # all may stay in host paths
     os.sync()
     kept = release.receive(version, options)
     present = {path: file.digest for path, file in version.files.items() if os.path.lexists(path)}
     app.update_data_state(sent=present)
     return kept
+
+
+def _require_room(app: App, incoming: Checkpoint) -> None:
+    """A release leaves alone what another app or disk has inside a tree, so the copy of that part would be lost."""
+    for planned, current in zip(incoming.trees, store.current_trees(app, incoming)):
+        for path in sorted(set(current.excluded_paths) - set(planned.excluded_paths)):
+            if Tree(incoming.place_of(path)).has_files():
+                cause = f"{path} belongs to another app or disk on this node, so it cannot get the copy"
+                raise Failure(cause, "choose another node with --node")
 
 
 def remove_containers(name: str) -> None:
