@@ -69,6 +69,8 @@ class Original:
         """Check the invariants, and let the side that runs acknowledge a write."""
         with power.through(None):
             self.check()
+            if any(machine.full for machine in self.world.nodes.values()):  # that may undo an import too
+                self._may_be_kept.update(self._of_app)
             for node, container in self._running():
                 if self.world.nodes[node].is_on:
                     self._append(node, container)
@@ -126,7 +128,7 @@ class Original:
             return
         self._of_app.append(serial)
         self._has_shared |= node == self.host
-        if self.differs or self.world.nodes[node].full:
+        if self.differs:
             self._may_be_kept.add(serial)
 
     def _read(self, node, container):

@@ -31,6 +31,7 @@ from rpiomega.actions.importing import fetch
 from rpiomega.actions.importing import run as importing
 from rpiomega.actions.importing.candidate import OldHost
 from rpiomega.actions.importing.examine import ImportRequest
+from rpiomega.actions.importing.proxy import ProxyImport
 from rpiomega.apps import permissions, sources
 from rpiomega.apps.app import convert
 from rpiomega.apps.compose import Project
@@ -218,7 +219,7 @@ def _prepare_deployment(cluster, project, request):
 
 
 def _import(cluster, command, options, listed):
-    """Run the real command, with stand-ins for SSH, for reading Compose files, and for the site file."""
+    """Run the real command, with stand-ins for SSH, for reading Compose files and proxies, and for the site file."""
     _, host, app = options.words
     session = cluster.session = _session(cluster)
     session.site = session.site.model_copy(update={"apps": listed})
@@ -235,6 +236,7 @@ def _import(cluster, command, options, listed):
         patch.setattr(importing.lock, "hold", lambda _, name, timeout: cluster.lock(name, timeout))
         patch.setattr(fetch, "_load", lambda name, paths, *_: _project(name, command.compose, paths[0].parent))
         patch.setattr(run, "prepare", prepare)
+        patch.setattr(ProxyImport, "settle", lambda _, candidates, *__: (candidates, []))
         patch.setattr(listing, "remember", lambda _, project: listed.update({project.name: None}))
         patch.setattr(records, "require_own", lambda *_: None)
         patch.setattr(sources, "keep_secrets_out_of_git", lambda *_: None)
