@@ -115,15 +115,16 @@ class Uploads(WebApp):
         self.request(address, "PUT", f"/{token}", token, status=201)
 
 
-class Photos(WebApp):
+class Photos:
     """Only reads: the gallery, through the owner's proxy or the ingress, with the login."""
 
-    port = 443
-    headers = {"Host": "photos.home.test"} | basic_login("family", PASSWORDS["photos"])
+    login = basic_login("family", PASSWORDS["photos"])
 
     def write(self, address, token):
-        if "2019/" not in self.request(address, "GET", "/"):
-            raise ConnectionError("the gallery does not have the photos")
+        for name in ("photos.home.test", "photos.local"):
+            if "2019/" in fetch(address, 443, "GET", "/", {"Host": name} | self.login)[1]:
+                return
+        raise ConnectionError("the gallery does not have the photos")
 
 
 class Broker:

@@ -112,6 +112,10 @@ class Home(InstalledCluster):
         assert sorted(found) == sorted(data.SERVICES), "an original container was removed"
         return found
 
+    def replaced(self):
+        """Return `originals` without a proxy that was not imported, and keeps running."""
+        return {name: item for name, item in self.originals().items() if self.way == IN_PLACE or name != "nginx"}
+
     @contextlib.contextmanager
     def writing(self):
         """Write to all apps during the block. If it fails, print the state of the boards."""
@@ -360,28 +364,29 @@ def test_the_routes_work_and_the_login_is_still_asked_for(imported):
             return 0, repr(error)
 
     front = imported.front
-    photos = "photos.home.test"
+    domain = "home.test" if imported.way == IN_PLACE else "local"
+    photos = f"photos.{domain}"
     assert answer(front, 443, photos)[0] == 401
     assert answer(front, 443, photos, login=writers.basic_login("family", "wrong"))[0] == 401
-    assert "2019/" in answer(front, 443, photos, login=writers.Photos.headers)[1]
-    assert "Our year 2024" in answer(front, 443, "blog.home.test", "/?rest_route=/wp/v2/posts")[1]
-    assert "owner/notes" in answer(front, 443, "git.home.test", "/api/v1/repos/owner/notes")[1]
+    assert "2019/" in answer(front, 443, photos, login=writers.Photos.login)[1]
+    assert "Our year 2024" in answer(front, 443, f"blog.{domain}", "/?rest_route=/wp/v2/posts")[1]
+    assert "owner/notes" in answer(front, 443, f"git.{domain}", "/api/v1/repos/owner/notes")[1]
 
     lab = imported.lab
     addresses = {front, lab.address(ingress.HOST), *map(lab.node_address, imported.names)}
-    names = (photos, "photos.local", "gallery.local")
+    names = ("photos.home.test", "photos.local", "gallery.local")
     doors = [(address, port, name) for address in addresses for port in (80, 443, 8000) for name in names]
     assert [door for door in doors if "2019/" in answer(*door)[1]] == []
 
 
 def test_the_originals_are_unchanged_since_they_stopped(imported):
     lab = imported.lab
-    originals = imported.originals()
+    originals = imported.replaced()
     assert [service for service, container in originals.items() if container.pid] == []
     # In place, an app may go on in a host path.
     in_use = {path for item in imported.running().values() if item.node == imported.old for path in item.sources}
     changed = []
-    for origin in {mount.origin for mount in data.MOUNTS} - in_use:
+    for origin in {mount.origin for mount in data.MOUNTS if mount.service in originals} - in_use:
         stopped_at = max(originals[mount.service].finished_at for mount in data.MOUNTS if mount.origin == origin)
         found = data.files(lab, imported.old, origin)
         changed += data.abridged([f"{origin}/{path}" for path, file in found.items() if file.changed_at > stopped_at])
@@ -427,11 +432,11 @@ def test_a_deploy_in_the_site_folder_changes_nothing(imported):
 
 
 def test_the_old_containers_stay_down_after_a_reboot(imported):
-    before = imported.originals()
+    before = imported.replaced()
     with imported.writing() as active:
         reboot(imported.lab, imported.old)
         imported.await_writes(active, timeout=240)
-    after = imported.originals()
+    after = imported.replaced()
     assert [name for name, item in after.items() if item.pid or item.started_at != before[name].started_at] == []
     assert_no_write_is_lost(imported, imported.running())
 

@@ -141,4 +141,5 @@ FUNCTIONS = (
     "rpiomega.node.steps.site_files.read_site_files",
     "rpiomega.node.steps.tunnel.probe_tunnel",
     "rpiomega.node.steps.usb_disk.list_usb_disks",
+    "rpiomega.node.steps.workload.start_containers",
 )

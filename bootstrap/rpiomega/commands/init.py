@@ -98,11 +98,7 @@ def init(
         raise click.ClickException("no board with SSH found: switch the boards on, or add --host ADDRESS for each")
     prefix = network.prefixlen if network else _local_prefix(first_address or boards[0])
     settings = template.NewSite(cluster, boards, user, prefix, first_address, gateway, ingress, keys, domain)
-    text = template.render(settings)
-    site = _write(site_file, text)
-    workloads = _probe_workloads(site, key)
-    if setting := workload.spare_pool_setting(site, workloads.values()):
-        site = _write(site_file, text + setting)
+    site, workloads = _write_for_boards(site_file, template.render(settings), key)
     if not session.site_option:
         selection.ignore_in_git(site_file.parent)
         selection.register(site.cluster, site_file, NAME_TAKEN_HINT)
@@ -189,6 +185,15 @@ def _write(site_file: Path, text: str) -> Site:
     except OSError as error:
         raise click.ClickException(f"cannot write {site_file}: {error.strerror}; select a path with --site") from None
     return site
+
+
+def _write_for_boards(site_file: Path, text: str, key: Path | None) -> tuple[Site, dict[str, Workload]]:
+    """Write the site file, with what the boards' present containers need. Return it, and `_probe_workloads`."""
+    site = _write(site_file, text)
+    workloads = _probe_workloads(site, key)
+    if setting := workload.spare_pool_setting(site, workloads.values()):
+        site = _write(site_file, text + setting)
+    return site, workloads
 
 
 def _probe_workloads(site: Site, key: Path | None) -> dict[str, Workload]:

@@ -121,6 +121,13 @@ class ProjectFiles:
                 continue
             if not target.is_file() or target.read_bytes() != self.mirror.path_of(path).read_bytes():
                 yield f"{target} exists already, and differs from {path}; move it away"
+        override = site_folder / self.override_path
+        if override.exists() and not override.read_text(errors="replace").startswith(self._header):
+            yield f"{override} belongs to another project; move it away"
+
+    @property
+    def _header(self) -> str:
+        return OVERRIDE_HEADER.format(name=self.original.name)
 
     def write(self, site_folder: Path, override: dict[str, Any]) -> None:
         """Write the files that a site folder lacks, and the override file unless that is empty."""
@@ -130,7 +137,7 @@ class ProjectFiles:
             if not os.path.lexists(site_folder / self.site_path(place)):
                 _write(site_folder / self.site_path(place), source.read_bytes(), source.stat().st_mode)
         if override:
-            text = OVERRIDE_HEADER.format(name=self.original.name) + yaml.safe_dump(compose_file.escaped(override))
+            text = self._header + yaml.safe_dump(compose_file.escaped(override))
             has_values = any({"environment", "x-ingress"} & {*item} for item in override.get("services", {}).values())
             files.write(str(site_folder / self.override_path), text, 0o600 if has_values else 0o644)
 
