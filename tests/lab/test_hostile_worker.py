@@ -49,6 +49,8 @@ COMMANDS = {
     "cp {lab}/bait/compose.yaml bait:/data": TEXT,
     "cp bait:/data {tmp}": TEXT + TYPES,
     "edit bait:/data/compose.yaml": TEXT,
+    "export bait {tmp}/exported": TEXT + TYPES,
+    f"import {HOSTILE} --dry-run": EACH_KIND,
     "stop bait": TEXT,
     "start bait --timeout 30": TYPES,
     "restart bait --timeout 30": TEXT,

@@ -166,7 +166,8 @@ def test_a_proxy_keeps_80_and_443_without_a_name_or_at_its_own_address():
     proxy = publishing("80:80", "443:443")
     project = replace(plan(proxy, "none").project, address="192.168.1.80")
     assert project.services["web"] == proxy
-    assert names.plan_name(project, names.NameFacts()) == names.NamePlan(project)
+    unnamed = names.plan_name(project, names.NameFacts())
+    assert (unnamed.project, unnamed.needs_search) == (project, False)
     for facts in (names.NameFacts(names.NameOption("shop")), names.NameFacts(remembered=WebPort("web", 80))):
         assert names.plan_name(project, facts).project.services["web"]["ports"] == []
 

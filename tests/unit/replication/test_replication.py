@@ -18,7 +18,7 @@ from omega.apps.records import record_store
 from omega.apps.records.record_store import AppRecord
 from omega.apps.state import STOPPED, AppState, ServiceState
 from rpiomega.actions import replication
-from rpiomega.actions.deploy import lock
+from rpiomega.actions.deploy import lock, records
 from rpiomega.actions.deploy import run as deploy
 from rpiomega.apps import app, compose
 from rpiomega.commands import cli
@@ -171,6 +171,7 @@ def test_move_takes_over_only_on_the_standby_of_a_dead_primary(folder, monkeypat
     }
     FakeNode(answers).install(monkeypatch)
     monkeypatch.setattr(lock, "hold", lambda session, name, timeout: contextlib.nullcontext(lock.DeploymentLock(name)))
+    monkeypatch.setattr(records, "read", lambda session: {})
     result = CliRunner().invoke(cli.main, ["move", "shop", *words.split(), "--site", "site.sls"])
     assert (result.exit_code, made) == (code, calls), result.output
 
