@@ -268,13 +268,12 @@ def _plan_name(
             raise BadInput("--ingress needs an ingress", "set ingress.address in the site file, and apply")
         return names.NamePlan(project)
 
-    node = request.node
-    if isinstance(previous, AppRecord) and any(map(names.ingress_ports, previous.version.services.values())):
-        node = node or previous.node
     if kind == STACK:
-        avoids_managers = "node.role" in project.text
+        keeps_ports = "node.role" in project.text
     else:
-        avoids_managers = node in site.nodes and "manager" not in site.nodes[node].roles
+        is_on_worker = request.node in site.nodes and "manager" not in site.nodes[request.node].roles
+        had_ports = previous is not None and any(map(names.ingress_ports, previous.services.values()))
+        keeps_ports = is_on_worker or had_ports or bool(request.original)  # its clients know those ports
     facts = names.NameFacts(
         option,
         remembered=previous.web_port if previous else None,
@@ -282,7 +281,7 @@ def _plan_name(
         taken=taken_names(swarm, project.name),
         domain=site.ingress.domain,
         is_stack=kind == STACK,
-        keeps_ingress_ports=proxy.keeps_ports(project) or (avoids_managers and option.name in ("", names.NONE)),
+        keeps_ingress_ports=proxy.keeps_ports(project) or (keeps_ports and option.name in ("", names.NONE)),
         is_restricted=names.restriction_of(site),
     )
     return names.plan_name(project, facts)

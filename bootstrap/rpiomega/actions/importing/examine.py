@@ -301,12 +301,12 @@ class Examination:
 
     def _prepare(self, session: Session, candidate: Candidate, lock: DeploymentLock) -> AppDeployment:
         assert candidate.project
-        project = _without_pull_policies(candidate.project)
-        pins, must_build = self._choose_images(candidate, project)
+        pins = self._choose_images(candidate, candidate.project)
+        project = _pinned(candidate.project, pins)
         request = DeployRequest(
             kind=run.APP,
             node=candidate.node,
-            build=must_build,
+            build=True,
             with_registry_auth=self.request.with_registry_auth,
             timeout=self.request.timeout,
             allow=(permissions.ALL,),
@@ -319,8 +319,8 @@ class Examination:
             raise Refused("other_data", f"{candidate.node} has a volume {volume} with other data", "remove it first")
         return deployment
 
-    def _choose_images(self, candidate: Candidate, project: Project) -> tuple[dict[str, str], bool]:
-        """Return the pins of the images that run, and whether one has to be built instead. Raise Refused."""
+    def _choose_images(self, candidate: Candidate, project: Project) -> dict[str, str]:
+        """Return the pins of the images that run, except those that have to be built instead. Raise Refused."""
         pins = {}
         for container in candidate.original.containers:
             if image := project.services.get(container.service, {}).get("image"):
@@ -334,7 +334,7 @@ class Examination:
         for image in sorted(missing - built):
             hint = "push it to a registry, and pull it from there; for a private one, see `rpiomega help import images`"
             raise Refused("no_image", f"{candidate.node} cannot pull the {image} that runs on {self.host.name}", hint)
-        return {image: pin for image, pin in pins.items() if image not in missing}, bool(missing)
+        return {image: pin for image, pin in pins.items() if image not in missing}
 
     def _guess_uses(self, project: Project) -> dict[str, str]:
         """Return `AppVersion.uses` for the host paths, from their content on the old host."""
@@ -356,12 +356,15 @@ def _joins_a_container(version: AppVersion) -> bool:
     return any(reference.startswith("container:") for reference in references)
 
 
-def _without_pull_policies(project: Project) -> Project:
-    """`pull_policy: always` would replace the images that run."""
+def _pinned(project: Project, pins: Collection[str]) -> Project:
+    """Return a project without the keys that would replace these images: `build`, and `pull_policy: always`."""
     services = {}
     for name, service in project.services.items():
-        is_kept = service.get("pull_policy") in ("never", "build")
-        services[name] = {key: value for key, value in service.items() if key != "pull_policy" or is_kept}
+        services[name] = dict(service)
+        if service.get("image") in pins:
+            services[name].pop("build", None)
+            if "build" in service or service.get("pull_policy") != "never":
+                services[name].pop("pull_policy", None)
     return replace(project, model={**project.model, "services": services})
 
 
