@@ -174,7 +174,7 @@ def test_projects_come_from_another_host_together_with_what_they_share(site):
         assert "owner:secret" not in (site.folder / path).read_text()
 
 
-@pytest.mark.cluster
+@pytest.mark.long
 def test_on_its_own_node_the_original_stays_whole_and_can_run_again(site):
     shop = Original(site, site.master, "shop", 8003)
     shop.service["volumes"].append("/srv/photos:/photos")
