@@ -46,6 +46,7 @@ FUNCTIONS = (
     "omega.apps.node.importing.survey.list_files",
     "omega.apps.node.importing.survey.read",
     "omega.apps.node.importing.survey.read_files",
+    "omega.apps.node.importing.survey.with_content",
     "omega.apps.node.inspection.states",
     "omega.apps.node.kept.count_returnable",
     "omega.apps.node.kept.delete",

@@ -88,6 +88,14 @@ def test_each_path_means_on_the_node_what_it_meant_on_the_old_host(examine):
     assert [found[mount.target] for mount in mounts[1:]] == origins[1:]
 
 
+def test_the_data_of_a_service_that_does_not_run_is_named_as_left_behind(examine, host):
+    job = {"image": "job", "profiles": ["tools"], "volumes": ["./dumps:/dumps", "./db:/db"]}
+    services = {"web": {"image": "web", "volumes": ["./db:/db"]}, "job": job}
+    candidate = examine({}, [Mount("/db", True, f"{FOLDER}/db")], sections={"services": services})
+    original = replace(candidate.original, idle_volumes=["shop_tools"])
+    assert data.left_behind(original, candidate.data, candidate.files.written) == ["./dumps", "volume shop_tools"]
+
+
 def test_a_volume_that_another_project_uses_stays_one_volume(examine):
     mount = Mount("/data", True, "/var/lib/docker/volumes/shop_data/_data", "shop_data", is_plain_volume=True)
     candidate = examine({"volumes": ["data:/data"]}, [mount], others=[mount], sections={"volumes": {"data": {}}})

@@ -2,6 +2,7 @@
 
 import mmap
 import os
+import random
 import socket
 import stat
 import struct
@@ -153,6 +154,16 @@ def test_only_changes_are_sent_again(copy):
     copy.settle()
     assert copy.run() < MB / 10
     assert tree.changes(str(copy.old), copy.since, sync=False).files == []
+
+
+def test_files_with_repeated_blocks_are_updated(copy):
+    """As PostgreSQL's free space maps: the sender must not refer to a block that the receiver has overwritten."""
+    choose = random.Random(1).choice
+    for _ in range(2):
+        for number in range(100):
+            runs = [bytes([choose([0, 0, 0, 1, 255])]) * choose([30, 700, 1500, 4000]) for _ in range(16)]
+            (copy.old / str(number)).write_bytes(b"".join(runs))
+        copy.run()
 
 
 def test_a_write_through_mmap_is_not_missed(copy):

@@ -36,6 +36,7 @@ class Candidate:
     :param is_resumed: an interrupted import has handed it over, so its node's data counts
     :param override: the Compose file that makes the project's files describe what runs
     :param project: as last loaded: at first from its own files, and then with the `override`
+    :param left: the labels of its data that is not in `data`
     :param record: that of a dry run on `node`
     :param notes: what will differ
     :param is_finished: this command has imported it
@@ -47,6 +48,7 @@ class Candidate:
     override: dict[str, Any] = field(default_factory=dict, repr=False)
     project: Project | None = None
     data: list[DataPath] = field(default_factory=list)
+    left: list[str] = field(default_factory=list)
     node: str = ""
     record: AppRecord | None = None
     names: list[str] = field(default_factory=list)

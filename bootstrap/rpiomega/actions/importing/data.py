@@ -21,6 +21,7 @@ EXTERNAL = "external"  # in a volume of the same name
 COPIED = "copied"
 STAYS = "stays where it is"
 FOUND = "found on the node; not copied"
+LEFT = "NOT COPIED: no imported container mounts it"
 
 
 @dataclass
@@ -80,6 +81,22 @@ def _label(original: Original, container: Container, mount: Mount) -> str:
     if within(path, original.folder):
         return posixpath.join(".", posixpath.relpath(path, original.folder)).removesuffix("/.")
     return path
+
+
+def left_behind(original: Original, data: Collection[DataPath], written: Collection[str]) -> list[str]:
+    """
+    Return the labels of a project's data besides `data`, such as that of a job which `docker compose run` starts.
+
+    :param written: the paths that its files mount writable in any profile, and that have content
+    """
+    labels = [f"volume {name}" for name in original.idle_volumes]
+    mounted = [(container, mount) for container in original.containers for mount in container.mounts]
+    mounted += [(Container("", ""), Mount("", True, path)) for path in written]
+    for container, mount in mounted:
+        is_data = mount.is_writable and (mount.volume or not is_system_path(mount.path or "/"))
+        if is_data and mount.path and not any(item.origin and within(mount.path, item.origin) for item in data):
+            labels.append(_label(original, container, mount))
+    return sorted(set(labels))
 
 
 def file_mounts(project: Project) -> dict[tuple[str, str], tuple[str, str]]:

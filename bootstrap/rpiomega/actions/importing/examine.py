@@ -9,6 +9,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from omega.apps import groups, naming, ownership, permissions
+from omega.apps.mounts import normalized
 from omega.apps.node import control
 from omega.apps.node.checkpoints import libraries
 from omega.apps.node.images import images
@@ -18,7 +19,7 @@ from omega.apps.permissions import Footprint
 from omega.apps.version import AppVersion
 from omega.core import image_names
 from omega.core.errors import Failure
-from omega.core.service_data import within
+from omega.core.service_data import is_system_path, within
 from omega.plans.facts import manager_logins
 from rpiomega.actions.deploy import listing, records, run
 from rpiomega.actions.deploy.app import AppDeployment, DeployRequest, ImportedFrom
@@ -136,6 +137,7 @@ class Examination:
             candidate.notes += override.differences(original, project)
             self._read_data(candidate, project)
             override.complete(candidate, candidate.files, project)
+            candidate.left = data.left_behind(original, candidate.data, self._with_content(candidate.files.written))
             fetch.fetch_mounted(candidate.files, candidate.data)
             fetch.fetch_contexts(candidate.files, project, candidate.data)
             candidate.project = project
@@ -172,6 +174,11 @@ class Examination:
                 item.facts = facts[item.origin]
         foreign = [mount for container in self._containers_except([original.name]) for mount in container.mounts]
         data.choose_places(candidate.data, original, project, foreign, self.is_in_place)
+
+    def _with_content(self, paths: Collection[str]) -> list[str]:
+        absolute = [normalized(path) for path in paths if path.startswith("/") and not is_system_path(path)]
+        found = self.cluster.query(self.host.name, survey.with_content, absolute) if absolute else []
+        return [path for path in absolute if path in found]
 
     def _containers_except(self, projects: Collection[str]) -> list[Container]:
         others = [item for item in self.host.survey.projects if item.name not in projects]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import contextlib
 import itertools
 import os
 import posixpath
@@ -88,6 +89,7 @@ class ProjectFiles:
     :param places: {path on the host: the path under which it is kept}, which is the same for most
     :param depth: how many parts of its folder's path tell the project from the host's others
     :param changing: the files that the app writes
+    :param written: the paths that its services mount writable, also those of inactive profiles
     """
 
     original: Original
@@ -97,6 +99,7 @@ class ProjectFiles:
     places: dict[str, str] = field(default_factory=dict)
     changing: set[str] = field(default_factory=set)
     profiles: list[str] = field(default_factory=list)
+    written: list[str] = field(default_factory=list)
 
     def add(self, paths: Iterable[str]) -> None:
         """Add files that the mirror has."""
@@ -179,8 +182,13 @@ def fetch_project(mirror: Mirror, original: Original, others: Collection[Origina
     env_files = [mirror.path_of(path) for path in _named_env_files(original)]
     project = _load(original.name, paths, env_files, [])
     created = {container.service for container in original.containers if container.is_active or not original.is_active}
+    complete = project
+    if "profiles" in project.text or project.inputs:
+        with contextlib.suppress(BadInput):  # a service that nobody starts may lack its env file
+            complete = _load(original.name, paths, env_files, ["*"])
+    fetched.written = [mirror.origin_of(source) or source for source, writes in complete.bind_mounts if writes]
     if created - project.services.keys():
-        fetched.profiles = _profiles_of(created, _load(original.name, paths, env_files, ["*"]))
+        fetched.profiles = _profiles_of(created, complete)
         project = _load(original.name, paths, env_files, fetched.profiles)
     return fetched, project
 

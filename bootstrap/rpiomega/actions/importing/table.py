@@ -10,7 +10,7 @@ from omega.core import units
 from omega.plans import permission_summary
 from omega.plans.cluster import SiteFacts
 from rpiomega.actions.importing.candidate import Candidate, OldHost
-from rpiomega.actions.importing.data import DataPath
+from rpiomega.actions.importing.data import LEFT, DataPath
 from rpiomega.remote.report import aligned
 
 HEADER = ("PROJECT", "NODE", "NAMES", "MOUNT", "SIZE", "DATA")
@@ -43,6 +43,7 @@ def lines(host: OldHost, candidates: Sequence[Candidate], site: SiteFacts) -> It
 def _rows(candidate: Candidate) -> Iterator[tuple[str, ...]]:
     own = [(candidate.name, candidate.node)]
     data = [(item.label, _size(item), item.fate) for item in candidate.data]
+    data += [(label, "", LEFT) for label in candidate.left]
     if candidate.is_resumed:
         data = [("", "", "copied by the interrupted import")]
     for project, name, mount in itertools.zip_longest(own, candidate.names or ["-"], data or [("-", "", "")]):

@@ -20,7 +20,7 @@ from omega.apps.node.transfer import directory
 from omega.apps.trees import Tree
 from omega.core import files, image_names, mounts
 from omega.core.schema import Matches, Name
-from omega.core.service_data import NETWORK_FILE_SYSTEMS, bound_folder, within
+from omega.core.service_data import NETWORK_FILE_SYSTEMS, bound_folder, has_content, within
 
 # Without `..`, so that the workstation can put it below a folder of its own.
 AbsolutePath = Annotated[str, Matches(r"/|(/(?!\.\.?(/|$))[^/\x00]+)+")]
@@ -77,7 +77,10 @@ class Container:
 
 @dataclass(frozen=True)
 class Original:
-    """A project under plain Compose. `files`, `env_files` and `folder`: those with which it was started."""
+    """A project under plain Compose. `files`, `env_files` and `folder`: those with which it was started.
+
+    :param idle_volumes: those that Compose has created for it, and that none of its containers mounts
+    """
 
     name: Name
     folder: AbsolutePath
@@ -85,6 +88,7 @@ class Original:
     env_files: list[AbsolutePath]
     containers: list[Container]
     handover: Optional[Handover] = None
+    idle_volumes: list[Name] = field(default_factory=list)
 
     @property
     def is_active(self) -> bool:
@@ -185,7 +189,15 @@ def _project(name: str, everything: list[dict[str, Any]]) -> Original | None:
         env_files=paths("environment_file"),
         containers=sorted(map(_container, containers), key=lambda container: container.name),
         handover=originals.read(name),
+        idle_volumes=_idle_volumes(name, containers),
     )
+
+
+def _idle_volumes(project: str, containers: list[dict[str, Any]]) -> list[str]:
+    mounted = {mount.get("Name") for container in containers for mount in container["Mounts"]}
+    labels = {volume["Name"]: volume["Labels"] or {} for volume in engine("GET", "/volumes")["Volumes"] or []}
+    own = [name for name in labels if labels[name].get(PROJECT_LABEL) == project and APP_LABEL not in labels[name]]
+    return sorted(set(own) - mounted)
 
 
 def _on_host(path: str, containers: list[dict[str, Any]]) -> str:
@@ -265,8 +277,13 @@ def _describe(path: str, exact: bool) -> PathFacts:
     elif os.path.isdir(real):
         kind = "directory"
         size = directory.read_state(real).size if exact and not is_share else storage.measure([real])[real]
-    has_content = Tree(real, [KEPT_ON_DISK, "lost+found"]).has_files()
-    return PathFacts(real, kind, has_content, is_share, size, files.free_bytes(real), disk or "/")
+    has_files = Tree(real, [KEPT_ON_DISK, "lost+found"]).has_files()
+    return PathFacts(real, kind, has_files, is_share, size, files.free_bytes(real), disk or "/")
+
+
+def with_content(paths: list[str]) -> list[str]:
+    """Return those of some paths that are files, or directories with an entry."""
+    return list(filter(has_content, paths))
 
 
 def list_files(root: str, excluded: list[str], limit: int) -> dict[AbsolutePath, int]:

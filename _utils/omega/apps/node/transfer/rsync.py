@@ -32,7 +32,7 @@ SOURCE = "/source/"
 
 # For both ends. --modify-window=-1 compares nanoseconds.
 OPTIONS = ("--archive", "--no-devices", "--hard-links", "--acls", "--xattrs", "--numeric-ids", "--modify-window=-1")
-RECEIVER_OPTIONS = ("--delete", "--inplace", "--sparse")
+RECEIVER_OPTIONS = ("--delete", "--sparse")
 # The sender's command is fixed, like a forced command of sshd, so the receiver chooses no option or path. The letters
 # after `-e.` are the protocol features of the receiver, as rsync 3.2.0 lists them (options.c, maybe_add_e_option).
 SERVER_OPTIONS = ("--server", "--sender", "-e.iLsfxCIv")
@@ -64,7 +64,9 @@ class CopyPass:
     @property
     def options(self) -> list[str]:
         """Return the options of rsync that must be equal on both ends."""
-        return [*OPTIONS, "--checksum"] if self.verify else [*OPTIONS]
+        # Without --inplace, the sender would refer to blocks that the receiver has overwritten (match.c, hash_search).
+        options = [*OPTIONS, "--inplace"]
+        return [*options, "--checksum"] if self.verify else options
 
 
 def install_packages() -> None:
