@@ -259,7 +259,9 @@ class _Converter:
 
     def _publish_routes(self) -> None:
         """Without the ingress, only a published port reaches a page."""
-        is_guarded = any(key.lower().endswith(".middlewares") for key in self.record.routes.labels)
+        routes = self.record.routes
+        has_middleware = any(key.lower().endswith(".middlewares") for key in routes.labels)
+        is_guarded = has_middleware or any(entry.get("basic_auth") for entry in routes.entries)
         if is_guarded:
             self.result.notes.append(f"its routes may have had a login at the ingress, so new ports are on {LOOPBACK}")
         for forward in self.version.forwards:

@@ -23,6 +23,7 @@ FETCHED = "fetched"  # the folder, beside the site file, for the files that it n
 NAME = re.compile(r"[\w-]*")  # any other value of --site is a path
 # The secrets that commands or the documentation put into the current folder, and SSH keys.
 SECRET_FILES = ("rpiomega-kit-*", "kit.txt", "*.age", ".env", "/restored/", "network-config", "id_*", "!id_*.pub")
+IGNORE_HEADING = "# Secrets of rpiomega"
 
 
 @dataclass
@@ -116,9 +117,11 @@ def ignore_in_git(folder: Path, patterns: tuple[str, ...] = SECRET_FILES) -> Non
     text = path.read_text(encoding="utf-8", errors="replace") if path.exists() else ""
     if missing := [pattern for pattern in patterns if pattern not in text.splitlines()]:
         with path.open("a", encoding="utf-8") as stream:
-            if text:
+            if text and not (IGNORE_HEADING in text and text.endswith("\n")):
                 print(file=stream)
-            print("# Secrets of rpiomega", *missing, sep="\n", file=stream)
+            if IGNORE_HEADING not in text:
+                print(IGNORE_HEADING, file=stream)
+            print(*missing, sep="\n", file=stream)
 
 
 def relative_path(folder: Path, path: Path) -> str:

@@ -78,11 +78,16 @@ def test_a_built_image_is_copied_and_a_pulled_one_is_pinned(record):
 
 
 @pytest.mark.parametrize(
-    ("labels", "address"), [({}, None), ({"traefik.http.routers.a.middlewares": "b"}, "127.0.0.1")]
+    ("routes", "address"),
+    [
+        (AppRoutes(), None),
+        (AppRoutes({"traefik.http.routers.a.middlewares": "b"}), "127.0.0.1"),
+        (AppRoutes(entries=[{"name": "shop", "port": 10000, "basic_auth": "anna:hash"}]), "127.0.0.1"),
+    ],
 )
-def test_a_route_becomes_a_port_that_keeps_a_login_private(record, labels, address):
+def test_a_route_becomes_a_port_that_keeps_a_login_private(record, routes, address):
     routed = record(ports=[{"target": 22, "published": "22", "host_ip": "192.168.1.11"}])
-    routed = replace(routed, version=replace(routed.version, forwards=[Forward("web", 80)]), routes=AppRoutes(labels))
+    routed = replace(routed, version=replace(routed.version, forwards=[Forward("web", 80)]), routes=routes)
     project, document = convert(routed, addresses=["192.168.1.11"])
     ports = document["services"]["web"]["ports"]
     assert [(port["target"], port.get("host_ip")) for port in ports] == [(22, None), (80, address)]
