@@ -18,7 +18,7 @@ from omega.apps.mounts import bound_directory
 from omega.apps.records.record_store import AppRecord
 from omega.apps.trees import Tree, outermost
 from omega.apps.version import AppVersion, Forward
-from omega.core import compose_file, files, image_names, service_data
+from omega.core import compose_file, files, image_names, routes, service_data
 from omega.core.service_data import within
 from rpiomega.apps.compose import DEFAULT_FILES, OVERRIDE_FILES
 
@@ -259,9 +259,9 @@ class _Converter:
 
     def _publish_routes(self) -> None:
         """Without the ingress, only a published port reaches a page."""
-        routes = self.record.routes
-        has_middleware = any(key.lower().endswith(".middlewares") for key in routes.labels)
-        is_guarded = has_middleware or any(entry.get("basic_auth") for entry in routes.entries)
+        own = self.record.routes
+        has_middleware = any(key.lower().endswith(".middlewares") for key in own.labels)
+        is_guarded = has_middleware or any(entry.get(routes.BASIC_AUTH) for entry in own.entries)
         if is_guarded:
             self.result.notes.append(f"its routes may have had a login at the ingress, so new ports are on {LOOPBACK}")
         for forward in self.version.forwards:

@@ -82,7 +82,8 @@ def conflicts(site: Site, node: SiteNode, workload: Workload) -> Iterator[tuple[
         if _overlaps_swarm(site, subnet):
             cause = f"the Docker network {subnet} on {node.name} overlaps the swarm's address pool"
             fix = f"set `swarm: {{default_addr_pool: [{_SPARE_POOL}]}}` in the site file"
-            yield cause, f"remove that network; or before the swarm is created, {fix}"
+            own = f"`ip route show {subnet}` has its ID after br-: give it another `subnet` in its Compose file"
+            yield cause, f"{own}, and run `docker compose down` and `up -d`; or before the swarm is created, {fix}"
 
 
 def spare_pool_setting(site: Site, workloads: Iterable[Workload]) -> str:

@@ -238,6 +238,7 @@ class Examination:
         available = [node for node in home if self.cluster.placement.node_id(node)] or home
         # The node of an interrupted import has most of the data.
         earlier = [item.original.handover.node for item in group if item.original.handover]
+        earlier += [self.cluster.placement.holder(item.name) for item in group]
         return sorted(available, key=lambda node: (node not in earlier, self._load[node]))
 
     def _preview(self, group: Group, node: str) -> None:
@@ -256,6 +257,10 @@ class Examination:
 
     def _preview_deployment(self, candidate: Candidate) -> None:
         session = self.cluster.session
+        holder = self.cluster.placement.holder(candidate.name)
+        if holder not in ("", candidate.node):
+            hint = f"add --node {holder}, which sets it aside; or delete it: rpiomega rm {candidate.name} --volumes"
+            raise Refused("other_data", f"{holder} has the data of an earlier app {candidate.name}", hint)
         muted = _Muted.of(session, self._site_folder, dry_run=True)
         deployment = self._prepare(muted, candidate, DeploymentLock(candidate.name))
         candidate.record = deployment.facts.record
