@@ -21,7 +21,9 @@ MAX_FILES = 1000  # likewise
 MAX_HASHED = 64 << 20  # bytes; a larger file is compared by its size and time
 _SECRET_FILE = re.compile(r"(?i)\.env(\..*)?|.*\.(env|key|p12|pfx)|.*(passwd|password|secret|token).*|acme\.json")
 _SECRET_NAME = r"(?:pass(?:word|wd|phrase)?|pwd?|psk|secret|token|key|salt|credentials?)(?:_?(?:hash|base))?"
-_NOT_LITERAL = r"""(?<=:)/|\$[{A-Za-z_]|!secret|/run/secrets/|(?:true|false|yes|no|null)["']?\s*$|https?://"""
+_REST_OF_MOUNT = r"(?<=:)(?:/|r[ow]\b)"  # as in ./passwd:/etc/passwd:ro
+_REFERENCE = r"\$[{A-Za-z_]|!secret|/run/secrets/|https?://"
+_NOT_LITERAL = rf"""{_REST_OF_MOUNT}|{_REFERENCE}|(?:true|false|yes|no|null)["']?\s*$"""
 _SECRET_TEXT = re.compile(
     "|".join(
         (

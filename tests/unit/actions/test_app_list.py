@@ -292,6 +292,8 @@ def test_the_sources_have_configuration_but_neither_data_nor_large_files(tmp_pat
         ("PASSWORD_FILE: /run/secrets/db", False),
         ("URL: postgres://app:${PASSWORD}@db/app", False),
         ("proxy_pass http://web;", False),
+        ("- ./htpasswd:/etc/nginx/htpasswd:ro", False),
+        ("PASSWORD: rose", True),
     ],
 )
 def test_a_file_with_a_literal_password_stays_out_of_git(tmp_path, line, is_secret):

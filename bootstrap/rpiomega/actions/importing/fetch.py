@@ -16,7 +16,7 @@ import yaml
 
 from omega.apps.node.importing import survey
 from omega.apps.node.importing.survey import Original
-from omega.core import compose_file, files, units
+from omega.core import compose_file, files, routes, units
 from omega.core.service_data import within
 from omega.plans.cluster import Cluster
 from rpiomega.actions.importing.data import IN_FOLDER, DataPath
@@ -141,7 +141,7 @@ class ProjectFiles:
                 _write(site_folder / self.site_path(place), source.read_bytes(), source.stat().st_mode)
         if override:
             text = self._header + yaml.safe_dump(compose_file.escaped(override))
-            has_values = any({"environment", "x-ingress"} & {*item} for item in override.get("services", {}).values())
+            has_values = "environment:" in text or f"{routes.BASIC_AUTH}:" in text
             files.write(str(site_folder / self.override_path), text, 0o600 if has_values else 0o644)
 
     def load(self, site_folder: Path, with_override: bool) -> Project:
