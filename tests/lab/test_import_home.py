@@ -314,7 +314,8 @@ def test_the_import_succeeds(home):
         home.remember("period", (start, time.time()))
     listed = commands.parsed(home.rpiomega("ps", "--json"))
     assert sorted(row["name"] for row in listed if row["running"] == row["desired"]) == sorted(home.apps)
-    assert [service for service, container in home.running().items() if not container.is_app] == []
+    plain = [service for service, container in home.running().items() if not container.is_app]
+    assert plain == ([] if home.way == IN_PLACE else ["nginx"])
 
 
 def test_each_app_was_down_for_under_a_minute(imported):
