@@ -37,7 +37,7 @@ def without_entry(text: str, name: str) -> str:
 
 
 def _with_value(text: str, path: tuple[str, ...], value: object) -> str:
-    """Set a key, or remove it for None. Where flow style prevents that, write the mapping around it anew."""
+    """Set a key, or remove it for None. Where flow style prevents that, rewrite the mapping around it."""
     desired = json.loads(json.dumps(Document(text).data))  # a copy in which aliases share nothing
     parents = [desired]
     for key in path[:-1]:

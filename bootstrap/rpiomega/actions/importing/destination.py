@@ -22,9 +22,8 @@ from omega.plans.cluster import Cluster
 from omega.plans.importing import Newcomer, Transfer
 from rpiomega.actions.importing.candidate import Candidate, OldHost
 from rpiomega.actions.importing.data import COPIED, EXTERNAL, FOUND, HOST_PATH, IN_FOLDER, STAYS, DataPath
+from rpiomega.apps.compose import DOCKER_VOLUMES
 from rpiomega.apps.locations import mounts_of
-
-VOLUMES = "/var/lib/docker/volumes"  # only to find the free space for new volumes
 
 
 class Destination:
@@ -39,7 +38,7 @@ class Destination:
         self._survey = host.survey if self._is_in_place else cluster.query(node, survey.read)
         paths = [naming.folder_of(candidate.name) for candidate in self._group]
         if not self._is_in_place:
-            paths += [VOLUMES, *(_path_of(item) for item in self._data() if item.place == HOST_PATH)]
+            paths += [DOCKER_VOLUMES, *(_path_of(item) for item in self._data() if item.place == HOST_PATH)]
         self._paths = cluster.query(node, survey.describe, paths, False)
         self._former: list[Tree] = []  # what an interrupted import has installed
         names = [candidate.name for candidate in self._group]
@@ -146,7 +145,11 @@ class Destination:
             for item in sorted(candidate.data, key=lambda item: item.origin):
                 if item.fate == COPIED and not any(within(item.origin, outer) for outer in counted):
                     counted.append(item.origin)
-                    places = {IN_FOLDER: naming.folder_of(candidate.name), HOST_PATH: _path_of(item), EXTERNAL: VOLUMES}
+                    places = {
+                        IN_FOLDER: naming.folder_of(candidate.name),
+                        HOST_PATH: _path_of(item),
+                        EXTERNAL: DOCKER_VOLUMES,
+                    }
                     there = self._paths[places[item.place]]
                     needed[there.disk] += item.facts.size
                     free[there.disk] = there.free
