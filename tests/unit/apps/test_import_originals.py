@@ -2,15 +2,19 @@
 
 import contextlib
 import copy
+from pathlib import Path
 from urllib.parse import parse_qs, urlsplit
 
 import pytest
-from simulated_docker import version_of
+from simulated_docker import SimulatedNode, version_of
 
 from omega.apps.naming import PROJECT_LABEL, SERVICE_LABEL
-from omega.apps.node import runtime
-from omega.apps.node.importing import answers, originals
+from omega.apps.node import release, runtime
+from omega.apps.node.checkpoints import store
+from omega.apps.node.checkpoints.model import ASIDE
+from omega.apps.node.importing import answers, arrival, originals
 from omega.apps.node.importing.answers import PortAnswer
+from omega.apps.trees import Tree
 from omega.apps.version import AppVersion
 from omega.core import layout
 from omega.core.errors import Failure
@@ -130,3 +134,17 @@ def test_beside_its_original_an_app_has_neither_its_project_nor_its_volumes():
     assert version.paths() == plain.paths()
     assert AppVersion.from_text(version.to_text()) == version
     assert version.beside_original() == version
+
+
+def test_the_copy_of_a_part_that_another_container_mounts_is_never_dropped(tmp_path, monkeypatch):
+    node = SimulatedNode(tmp_path, monkeypatch)
+    media = tmp_path / "media"
+    node.add_container("reader", Mounts=[{"Source": f"{media}/books", "RW": True}])
+    trees = [Tree(str(node.folder)), Tree(str(media))]
+    incoming = store.open_incoming("shop", trees, "old")
+    book = Path(incoming.place_of(f"{media}/books/first"))
+    book.parent.mkdir(parents=True)
+    book.write_text("once upon a time")
+    with pytest.raises(Failure):
+        arrival.install(version_of(binds=[media]), release.ReleaseOptions(0, ASIDE, trees, incoming.id), [], [])
+    assert book.read_text() == "once upon a time"
