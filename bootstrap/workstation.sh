@@ -86,6 +86,7 @@ missing_packages() {
         have bwrap || echo bubblewrap
         have chromium || have chromium-browser || echo chromium
         have certutil || echo libnss3-tools
+        have testparm || echo samba-common-bin
         have sqlite3 || echo sqlite3
         have gcc || echo gcc libc6-dev
         python3 -c 'import sysconfig, os, sys; sys.exit(not os.path.exists(sysconfig.get_path("include") + "/Python.h"))' ||
