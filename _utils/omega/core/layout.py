@@ -37,6 +37,7 @@ APP_FAULTS = "/run/rpiomega-requirements"
 SEALED_COPIES = "/var/lib/rpiomega/sealed"  # see omega.apps.node.sealed.copies
 POOL = "/srv/rpiomega-pool"  # on managers with replication: the mounted POOL_IMAGE; see omega.replication.pool
 REPLICA_RECORDS = "/var/lib/rpiomega/replicas"  # see omega.replication.memory
+KEPT_ON_DISK = ".rpiomega-kept"  # at the top of each other file system: the kept data of all apps
 POOL_IMAGE = f"{APP_DATA}/rpiomega.pool"
 APPS_BY_HOST = "/run/rpiomega-names/apps.json"  # on managers with the ingress; see omega.names.daemon
 KEPT_STATE = "/var/lib/rpiomega/before-rebuild"  # a folder for each `rpiomega rebuild`; salt/consul has the path too

@@ -1,10 +1,11 @@
-"""Which mounts of the backup disk get a cover on the backups' folder, and which are refused."""
+"""Which mounts of the backup disk get a cover on the backups' folder or on kept data, and which are refused."""
 
 import os
 
 import pytest
 
-from omega.apps.node import backup_guard
+from omega.apps.mounts import Access, Mount
+from omega.apps.node import backup_guard, kept_guard
 from omega.apps.version import AppVersion
 from omega.core import layout, mounts
 
@@ -56,3 +57,32 @@ def test_a_container_without_its_cover_is_noticed(set_mounts, cover, is_exposed)
     set_mounts([DISK])
     set_mounts(["8:1 / /m rw - ext4", f"0:7 / {cover} ro - tmpfs"], "42")
     assert backup_guard.is_exposed(42) == is_exposed
+
+
+@pytest.mark.parametrize(
+    ("table", "mount", "covers"),
+    [
+        ([DISK], {"source": "/mnt/usb"}, ["/m/.rpiomega-kept"]),
+        ([DISK], {"type": "volume", "source": "disk"}, ["/m/.rpiomega-kept"]),
+        ([DISK, "8:2 / /mnt/b rw - vfat"], {"source": "/mnt"}, ["/m/b/.rpiomega-kept", "/m/usb/.rpiomega-kept"]),
+        ([DISK, "8:1 /a /srv/a rw - ext4"], {"source": "/mnt/usb/a"}, ["/m/.rpiomega-kept"]),
+        (["0:9 / /mnt/pool rw - fuse.mergerfs"], {"source": "/mnt/pool"}, ["/m/.rpiomega-kept"]),
+        ([DISK], {"source": "/mnt/usb/films"}, []),
+        ([DISK], {"source": "/mnt/usb", "read_only": True}, []),
+        (["8:1 / /mnt/usb ro - ext4"], {"source": "/mnt/usb"}, []),
+        ([], {"source": "/mnt/usb"}, []),
+    ],
+)
+def test_the_kept_data_of_each_disk_that_an_app_can_write_is_covered(set_mounts, table, mount, covers):
+    set_mounts(table)
+    volumes = {"disk": {"driver_opts": {"o": "bind", "device": "/mnt/usb"}}}
+    services = {"web": {"volumes": [{"type": "bind", "target": "/m", **mount}]}}
+    version = AppVersion({"name": "shop", "services": services, "volumes": volumes})
+    added = kept_guard.with_covers(version).services["web"]["volumes"][1:]
+    assert [cover["target"] for cover in added if cover["read_only"]] == covers
+
+
+@pytest.mark.parametrize("writable", [True, False])
+@pytest.mark.parametrize("path", ["/mnt/storage/.rpiomega-kept", "/data/.rpiomega-kept/photos-1/mnt"])
+def test_a_mount_of_kept_data_needs_the_permission_for_root(path, writable):
+    assert Mount(path, writable).access == Access.ROOT

@@ -26,7 +26,7 @@ from urllib.parse import quote
 from omega.apps import groups, naming, validation
 from omega.apps import mounts as app_mounts
 from omega.apps.naming import APP_LABEL, DEFINITION_LABEL, SERVICE_LABEL, SUPERVISOR_LABEL
-from omega.apps.node import backup_guard, journal, lease, local_names, replicas, requirements
+from omega.apps.node import backup_guard, journal, kept_guard, lease, local_names, replicas, requirements
 from omega.apps.node.address import claims
 from omega.apps.node.images import durable_pull, image_versions, registry, tags
 from omega.apps.state import (
@@ -615,7 +615,7 @@ def _compose_file(version: AppVersion) -> str:
         return image_versions.environment((image(pin) or {}).get("Config") or {})
 
     covered = backup_guard.with_covers(_on_original_networks(version).with_bound_ports())
-    return local_names.added_to(covered, driver_of, environment_of).to_text()
+    return local_names.added_to(kept_guard.with_covers(covered), driver_of, environment_of).to_text()
 
 
 def _on_original_networks(version: AppVersion) -> AppVersion:

@@ -1,0 +1,70 @@
+"""
+Keeps an app that mounts a whole disk away from the kept data of all apps, which is at the top of that disk.
+
+An empty read-only mount covers that folder, as in `backup_guard`. To mount the folder itself takes the permission for
+root access: see `omega.apps.mounts`.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from dataclasses import replace
+from typing import Any
+
+from omega.apps import mounts as app_mounts
+from omega.apps import naming
+from omega.apps.node import backup_guard
+from omega.apps.version import AppVersion
+from omega.core import layout, mounts, service_data
+from omega.core.service_data import within
+
+# Docker must be able to create the covered folder. It cannot on a read-only disk, or on a share that squashes root.
+_DISK_KINDS = re.compile(r"bcachefs|btrfs|exfat|ext[234]|f2fs|fuse\.mergerfs|fuseblk|ntfs3|vfat|xfs|zfs")
+
+
+def with_covers(version: AppVersion) -> AppVersion:
+    """Return a version whose containers on this node see an empty directory in place of each disk's kept data."""
+    services = {}
+    for name, service in version.services.items():
+        targets = {target for mount in service["volumes"] for target in _targets(version, mount)}
+        targets -= {mount["target"] for mount in service["volumes"]}
+        covers = [backup_guard.cover(version.name, target) for target in sorted(targets)]
+        services[name] = {**service, "volumes": [*service["volumes"], *covers]}
+    return replace(version, compose={**version.compose, "services": services})
+
+
+def _targets(version: AppVersion, mount: dict[str, Any]) -> list[str]:
+    """Return the paths in the container at which a mount lets it change kept data."""
+    source = _writable_source(version, mount)
+    if not source:
+        return []
+    table = mounts.table().values()
+    shares = [item.point for item in table if item.kind.removeprefix("fuse.") in service_data.NETWORK_FILE_SYSTEMS]
+    real = app_mounts.real_path(source, shares)  # an app must stop even if a share hangs
+    disks = [item.point for item in table if _is_data_disk(item)]
+    folders = {alias for disk in disks for alias in mounts.aliases(f"{disk}/{naming.KEPT_ON_DISK}")}
+    reached = [folder for folder in folders if folder != real and within(folder, real)]
+    reached = [folder for folder in reached if not os.path.isfile(os.path.dirname(folder))]  # a file's bind mount
+    return [os.path.join(mount["target"], os.path.relpath(folder, real)) for folder in reached]
+
+
+def _writable_source(version: AppVersion, mount: dict[str, Any]) -> str:
+    """Return the directory of the node that a mount can change, outside the apps' folders; or ""."""
+    source = mount.get("source", "")
+    if mount["type"] == "volume":
+        source = app_mounts.bound_directory(version.compose["volumes"][source])
+    if mount.get("read_only") or not source.startswith("/"):
+        return ""
+    if service_data.is_system_path(source) or within(source, layout.APP_DATA):
+        return ""
+    # A cover would keep the owner from unmounting a disk, which is what this option is for.
+    if mount.get("bind", {}).get("propagation", "rprivate") != "rprivate":
+        return ""
+    return str(source)
+
+
+def _is_data_disk(mount: mounts.MountedFileSystem) -> bool:
+    if not _DISK_KINDS.fullmatch(mount.kind) or mount.options & {"ro", *mounts.REFUSING}:
+        return False
+    return not service_data.is_system_path(mount.point) and not within(mount.point, layout.APP_DATA)
