@@ -100,6 +100,12 @@ def library_trees(app: str, claims: Sequence[Claim]) -> list[Tree]:
     return [Tree(path).without(paths) for path in mounted if owner_of(path, claims).use == LIBRARY]
 
 
+def read_only_trees(paths: Iterable[str], claims: Sequence[Claim]) -> list[Tree]:
+    """Return the libraries that an app only reads, without what is some app's own data, or has another claim."""
+    claimed = [claim.path for claim in claims]
+    return [Tree(path).without(claimed) for path in sorted(paths) if owner_of(path, claims).use == LIBRARY]
+
+
 def paths_left(app: str, claims: Sequence[Claim]) -> dict[str, str]:
     """Return {path: the reason} for all that an app can write, but that is neither its own nor disposable."""
     mounted = [claim.path for claim in claims if claim.app == app and claim.use != DISPOSABLE]

@@ -86,6 +86,7 @@ class AppVersion:
     :param renumbered: {a former address of the cluster that a port or a built image names: the present one}. The node
         applies it as it starts the app, so the `id` stays, by which backups and checkpoints refer to the version
     :param is_beside_original: see `beside_original`
+    :param read_only_backups: {one of `read_only_paths`: whether the owner wants it in the backups}
     """
 
     compose: dict[str, Any] = field(repr=False)
@@ -101,6 +102,7 @@ class AppVersion:
     renumbered: dict[str, str] = field(default_factory=dict)
     is_beside_original: bool = False
     shares: list[str] = field(default_factory=list)
+    read_only_backups: dict[str, bool] = field(default_factory=dict)
 
     @property
     def name(self) -> str:
@@ -230,6 +232,15 @@ class AppVersion:
         """Return those `paths` that hold data."""
         return [path for path, use in self.paths().items() if use == "data"]
 
+    def read_only_paths(self) -> list[str]:
+        """Return those `paths` of the node that the app only reads, and that may have files of people."""
+        paths = [path for path, use in self.paths().items() if use == "read-only"]
+        return [path for path in paths if service_data.may_hold_read_only_data(path)]
+
+    def read_only_libraries(self) -> list[str]:
+        """Return those `read_only_paths` that are backed up."""
+        return [path for path in self.read_only_paths() if self.read_only_backups.get(path)]
+
     def host_data(self) -> list[str]:
         """Return the paths outside the app's folder that hold its data, except those below another."""
         return self.data_roots()[1:]
@@ -244,7 +255,7 @@ class AppVersion:
 
     def backed_up_volumes(self) -> list[str]:
         """Return the names of its data in backups. A volume with a mode of its own is not in the folder's snapshot."""
-        return [folder_of(self.name), *self.data_paths(), *sorted(self.names("volumes"))]
+        return [folder_of(self.name), *self.data_paths(), *self.read_only_libraries(), *sorted(self.names("volumes"))]
 
     def may_be_job(self, name: str) -> bool:
         """Return whether a service may be meant to end: it has no port, and Docker does not restart it."""
@@ -361,6 +372,7 @@ class AppVersion:
         """Return this version with what a rollback keeps: the disks, the replication, the address and the libraries."""
         uses = self.uses | current.uses
         version = replace(self, disks=current.disks, replicate=current.replicate, address=current.address, uses=uses)
+        version = replace(version, read_only_backups=self.read_only_backups | current.read_only_backups)
         return replace(version, renumbered=self.renumbered | current.renumbered, shares=current.shares)
 
     def without_settings(self) -> AppVersion:

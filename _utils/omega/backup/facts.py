@@ -50,6 +50,7 @@ class Container:
     volumes: tuple[str, ...] = ()  # names of its volumes and writable bind mounts
     exempt: dict[str, str] = field(default_factory=dict)  # {name: "disposable" or "shared"}; label rpiomega.data
     serves_dns: bool = False  # pausing the container may prevent this node from resolving the object store
+    read_only: tuple[str, ...] = ()  # the paths of its read-only bind mounts, without those of the system
 
 
 @dataclass(frozen=True)
@@ -77,6 +78,7 @@ class BackupFacts:
     engine_problem: str = ""  # why Docker could not be queried; "" if it was, or if it is not installed
     claims: tuple[Claim, ...] = ()  # of the installed apps, with real paths
     app_data: str = layout.APP_DATA  # its real path
+    read_only: dict[str, bool | None] = field(default_factory=dict)  # {path: whether to save it; None: nobody said}
 
     def path_info(self, path: str) -> PathInfo:
         """Return the state of a path. A path that was not probed counts as missing."""
@@ -134,6 +136,8 @@ def gather(
     manager = False
     fstab = read_fstab()
     mounts = _disk_mounts(fstab)
+    versions = installed_versions()
+    read_only: dict[str, bool | None] = {}
     if client is not None:
         with engine.api_errors("cannot list Docker's volumes and containers"):
             info = client.info()
@@ -143,6 +147,8 @@ def gather(
             specs = _service_specs(client) if manager else {}
             services = {service_id: spec.get("Labels") or {} for service_id, spec in specs.items()}
             containers = _list_containers(client, services)
+        read_only = read_only_choices(containers, versions)
+        binds = [*binds, *read_only_libraries(read_only, containers)]
         volumes += _bind_mounts(containers, specs.values(), binds, mounts)
     to_probe = {*paths, *(volume_path(volume) for volume in volumes)}
     if root and manager:
@@ -159,7 +165,8 @@ def gather(
         manager=manager,
         autolocked=bool(root and dockerd.autolocked(root)),
         engine_problem=engine_problem,
-        claims=tuple(real_claims(installed_versions())),
+        claims=tuple(real_claims(versions)),
+        read_only=read_only,
         app_data=os.path.realpath(layout.APP_DATA),
     )
 
@@ -167,6 +174,22 @@ def gather(
 def installed_versions() -> list[AppVersion]:
     """Return the versions of this node's apps."""
     return [version for version in runtime.versions() if not naming.is_sealed(version.name)]
+
+
+def read_only_choices(containers: Iterable[Container], versions: Iterable[AppVersion]) -> dict[str, bool | None]:
+    """Return `BackupFacts.read_only`. One app's wish to save a path beats another's wish not to."""
+    choices: dict[str, bool | None] = {path: None for item in containers for path in item.read_only}
+    for version in versions:
+        for path in version.read_only_paths():
+            choices[path] = choices.get(path) or version.read_only_backups.get(path, choices.get(path))
+    return choices
+
+
+def read_only_libraries(choices: Mapping[str, bool | None], containers: Iterable[Container]) -> list[str]:
+    """Return the read-only paths to save by themselves. One in a writable mount is saved with that, in its pause."""
+    written = [name for item in containers for name in item.volumes if is_bind(name) and name not in item.exempt]
+    saved = [path for path, is_saved in choices.items() if is_saved]
+    return [path for path in saved if not any(service_data.within(path, other) for other in written)]
 
 
 def real_claims(versions: Iterable[AppVersion]) -> list[Claim]:
@@ -296,6 +319,7 @@ def _parse_container(item: dict[str, Any], services: dict[str, dict[str, str]]) 
         if mount.get("Type") == "volume"
         or (mount.get("Type") == "bind" and mount.get("RW") and not service_data.is_system_path(mount["Source"]))
     }
+    read_only = [mount["Source"] for mount in item.get("Mounts") or [] if _is_read_only_data(mount)]
     # The engine lists an ID in place of a tag that has moved since.
     image = container_labels.get(service_data.IMAGE_LABEL) or item.get("Image") or ""
     return Container(
@@ -309,7 +333,13 @@ def _parse_container(item: dict[str, Any], services: dict[str, dict[str, str]]) 
         exempt={name: kind for name, kind in data.items() if kind},
         serves_dns=any(port.get("PrivatePort") == 53 for port in item.get("Ports") or [])
         or bool(_DNS_IMAGES.search(image)),
+        read_only=tuple(sorted(map(os.path.normpath, read_only))),
     )
+
+
+def _is_read_only_data(mount: Mapping[str, Any]) -> bool:
+    is_read_only_bind = mount.get("Type") == "bind" and not mount.get("RW")
+    return is_read_only_bind and service_data.may_hold_read_only_data(mount["Source"])
 
 
 def _resolve_automounts(mounts: dict[str, str], fstab: Mapping[str, tuple[str, list[str]]]) -> dict[str, str]:

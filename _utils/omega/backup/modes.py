@@ -22,6 +22,8 @@ def mode_of(
     """Return (mode, warnings) for a volume that the containers `users` mount."""
     mode, warnings = _requested_mode(volume, users, settings)
     inherited = not (is_anonymous(volume.name) or volume.name in settings.volumes or LABEL in volume.labels)
+    if inherited and not users and volume.name in facts.read_only:
+        return "hot", warnings  # only people write there
     if inherited and mode in ("no", "dump") and (others := _other_writers(volume, _labelled(users), facts)):
         hint = "choose its mode in `backup.volumes`"
         warning = f"{others[0]} writes to {volume.name} too, so its files are backed up instead of a dump: {hint}"

@@ -6,6 +6,7 @@ import os
 from collections.abc import Mapping
 
 from omega.apps import naming
+from omega.backup import read_only
 from omega.backup.facts import BackupFacts, is_bind, paths_below, unsupported_reason, volume_path
 from omega.backup.groups import (
     ALWAYS_EXCLUDED,
@@ -52,6 +53,7 @@ def plan(
         draft.opted_out.append(backup_disk.folder(settings.disk, settings.cluster))
     plan_volumes(draft)
     _plan_files(draft)
+    draft.skipped += read_only.left_out(draft)
     if facts.engine_problem:
         draft.failed.append(FailedItem("volumes", DEFAULT_MODE, facts.engine_problem))
     if facts.manager and settings.roles and "manager" not in settings.roles:

@@ -40,6 +40,8 @@ _SYSTEM_TREES = (
     *("/etc/localtime", "/etc/timezone", "/etc/machine-id", "/etc/hostname", "/etc/hosts", "/etc/resolv.conf"),
     *("/etc/passwd", "/etc/group", "/etc/os-release"),
 )
+# Containers read settings, programs and logs from here. Backups have /etc and the apps' folders anyway.
+_BORROWED_TREES = ("/etc", "/usr", "/lib", "/var/log", "/var/lib/rpiomega", "/opt/rpiomega", layout.APP_DATA)
 # Disks are mounted here, by udisks and others, although the rest of /run is in memory.
 RUNTIME_MOUNT_TREES = ("/run/media", "/run/mnt", "/var/run/media", "/var/run/mnt")
 # The parts of /usr/lib that containers borrow from a node. Others, such as /usr/lib/unifi/data, are a program's data.
@@ -183,6 +185,11 @@ def is_system_path(path: str) -> bool:
     return path in _SYSTEM_FOLDERS or any(within(path, tree) for tree in _SYSTEM_TREES)
 
 
+def may_hold_read_only_data(path: str) -> bool:
+    """Return whether a path that containers only read may have files of people, rather than those of the system."""
+    return not is_system_path(path) and not any(within(path, tree) for tree in _BORROWED_TREES)
+
+
 def belongs_to_docker(path: str, data_root: str) -> bool:
     """Return whether a path is Docker's data root, or in one of the entries that Docker creates there."""
     if not within(path, data_root):
@@ -218,10 +225,10 @@ def label_of(constraint: str) -> str:
 
 
 def has_content(path: str) -> bool:
-    """Return whether `path` is a file or a non-empty directory, ignoring `lost+found`."""
+    """Return whether `path` is a file or a non-empty directory, ignoring `lost+found` and kept data."""
     try:
         with os.scandir(path) as entries:
-            return any(entry.name != "lost+found" for entry in entries)
+            return any(entry.name not in ("lost+found", layout.KEPT_ON_DISK) for entry in entries)
     except OSError as error:
         return isinstance(error, NotADirectoryError)
 

@@ -44,6 +44,18 @@ def test_a_path_with_a_second_writer_is_a_library(other):
     assert ownership.library_trees("films", claims) == [Tree("/a")]
 
 
+@pytest.mark.parametrize("uses", [(OWN, LIBRARY), (LIBRARY, OWN), (DISPOSABLE, OWN, LIBRARY)])
+def test_a_path_that_an_app_mounts_both_as_its_own_and_as_a_library_is_never_rewound(uses):
+    claims = [Claim("/a", "films", use) for use in uses]
+    assert not ownership.own_trees("films", claims)
+    assert ownership.library_trees("films", claims) == [Tree("/a")]
+
+
+def test_a_library_that_an_app_only_reads_has_no_data_of_another_app():
+    claims = [Claim("/a/b", "photos", OWN), Claim("/c", "photos", OWN)]
+    assert ownership.read_only_trees(["/a", "/c", "/c/d"], claims) == [Tree("/a", ["b"])]
+
+
 @given(any_claims)
 def test_a_path_is_in_one_tree_of_its_owner_and_in_no_other(claims):
     for path in PATHS:

@@ -20,6 +20,7 @@ from omega.apps.records.record_store import AppRecord, AppRoutes
 from omega.apps.version import AppVersion
 from omega.core import image_names
 from omega.core.errors import Refused
+from omega.plans import read_only
 from omega.plans.base import Plan
 from omega.plans.deploy import (
     DeployFacts,
@@ -160,6 +161,8 @@ class AppDeployment:
             return False
         cluster.say(*(f"note: {note}" for note in self._notes(node, report, bool(request.original))))
         self.version = self._with_uses(node, report, request.original)
+        if not report.problems:
+            self.version = self._with_read_only_answers(node, report)
 
         phase = "building its images" if self.builds.users else "pulling its images"
         progress = DeploymentProgress(node, list(self.version.services), phase, record.created)
@@ -223,6 +226,11 @@ class AppDeployment:
             return self.version
         earlier = self.previous or read_removed(self.cluster, node, self.version.name, report)
         return with_uses(self.cluster, node, self.version, earlier.version if earlier else None)
+
+    def _with_read_only_answers(self, node: str, report: NodeReport) -> AppVersion:
+        others = [record for name, record in self.recorded.items() if name != self.project.name]
+        neighbours = [record.version for record in others if record.node == node]
+        return read_only.with_answers(self.cluster, self.version, self.old, neighbours, report.shares)
 
     def _address_problems(self, node: str) -> Iterator[str]:
         """Yield why a node cannot hold the app's address, if that is new."""
