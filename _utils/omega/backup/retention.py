@@ -23,7 +23,7 @@ from omega.core.errors import Failure
 from omega.core.service_data import is_anonymous
 from omega.repository import catalog, restic
 from omega.repository.backup_targets import DISK
-from omega.repository.catalog import CHECKPOINT_TAG, PRECOPY_TAG, TAG
+from omega.repository.catalog import CHECKPOINT_TAG, DELETED_TAG, EXPIRING_TAG, PRECOPY_TAG, TAG
 from omega.repository.errors import ResticError
 from omega.repository.restic import Repository
 from omega.repository.snapshots import is_transferred
@@ -126,9 +126,22 @@ def _is_superseded(snapshot: dict[str, Any], moved: Collection[str]) -> bool:
 
 
 def expired_checkpoints(snapshots: Sequence[dict[str, Any]], now: float) -> list[str]:
-    """Return the IDs of the checkpoints that their node no longer lists. It checks their age only twice a day."""
-    checkpoints = [snapshot for snapshot in snapshots if CHECKPOINT_TAG in (snapshot.get("tags") or [])]
-    return [str(snapshot["id"]) for snapshot in checkpoints if catalog.time_of(snapshot) < now - LIFETIME - 86400]
+    """Return the IDs of the checkpoints that their node no longer lists, and of the markers that have said so.
+
+    None goes within its LIFETIME, whatever a compromised node says. A node checks their age only twice a day.
+    """
+    markers = {}  # {its ID: that of a deleted checkpoint}
+    for snapshot in snapshots:
+        for tag in snapshot.get("tags") or []:
+            if tag.startswith(DELETED_TAG):
+                markers[snapshot["id"]] = tag.removeprefix(DELETED_TAG)
+    checkpoints = {item["id"]: item for item in snapshots if CHECKPOINT_TAG in (item.get("tags") or [])}
+    expired = []
+    for name, snapshot in checkpoints.items():
+        is_unlisted = EXPIRING_TAG in snapshot["tags"] or name in markers.values()
+        if is_unlisted and catalog.time_of(snapshot) < now - LIFETIME - 86400:
+            expired.append(name)
+    return expired + [marker for marker, name in markers.items() if name not in checkpoints]
 
 
 def forget(

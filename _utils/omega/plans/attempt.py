@@ -6,7 +6,7 @@ import time
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from omega.apps.node.checkpoints.model import ASIDE, LIFETIME, POOL, Proposal
+from omega.apps.node.checkpoints.model import Proposal
 from omega.apps.node.images import data_paths, image_versions, images
 from omega.apps.node.images.data_paths import ServiceImage
 from omega.apps.node.images.images import ImageFacts
@@ -95,12 +95,12 @@ def add_data(plan: Plan, release: Release, proposal: Proposal, with_backup: bool
 
 def describe_fate(release: Release, since: float) -> str:
     """Return what a release that replaces the data does with the changes since a Unix time."""
-    if not release.checkpoint:
-        fate = "DELETED, except for new files outside the app's folder"
-    elif release.checkpoint in (ASIDE, POOL):
+    if release.checkpoint:
         fate = "kept until you delete it, so that you can undo this"
+    elif release.record.version.replicate:
+        fate = "DELETED"
     else:
-        fate = f"kept for {LIFETIME // 86400} days, so that you can undo this; new files until you delete them"
+        fate = "DELETED, except for new files"
     return f"what was written there since {rfc3339.local(since)} will be {fate}"
 
 

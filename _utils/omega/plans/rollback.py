@@ -37,9 +37,9 @@ class ListedVersion(HistoryEntry):
     :param kept_data: where the node keeps what a failed version wrote, or ""
     """
 
-    is_current: bool
-    data_time: float | None
-    kept_data: str
+    is_current: bool = False
+    data_time: float | None = None
+    kept_data: str = ""
 
 
 def read_versions(cluster: Cluster, app: str) -> list[ListedVersion]:

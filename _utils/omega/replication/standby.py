@@ -117,7 +117,7 @@ class Standby:
             raise ReplicationError("refused", f"it does not take {sender} for the primary", "rpiomega status")
 
     def delete_unused_copy(self) -> None:
-        """Delete the snapshots if the record gives this node no role. Writable and kept subvolumes stay."""
+        """Delete the copies if the record gives this node no role. Live data, kept data and checkpoints stay."""
         with self.transfer.lock, self.volume.lock:
             record = self.member.record
             self.volume.remember()
@@ -128,7 +128,7 @@ class Standby:
             was_offered_recently = lease.now() - self._offered_at <= self.member.timing.replace_standby
             if record.primary and was_offered_recently:  # this node may be about to become the standby
                 return
-            self.pool.delete(*self.pool.names("(?!kept-|live-).*"))
+            self.pool.delete(*self.pool.names("(?!checkpoint-|kept-|live-).*"))
 
     # -- taking over ---------------------------------------------------------------------------------------
 

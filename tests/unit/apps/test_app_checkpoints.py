@@ -14,9 +14,9 @@ import restic_repository
 from simulated_docker import SimulatedNode, install, version_of
 
 from omega.apps import naming, ownership
-from omega.apps.node import control, journal, recovery, release, storage, supervisor
+from omega.apps.node import control, journal, kept, recovery, release, storage, supervisor
 from omega.apps.node.checkpoints import backends, model, proposals, scope, store
-from omega.apps.node.checkpoints.model import BACKUP, COPY, FAILED, LIFETIME
+from omega.apps.node.checkpoints.model import BACKUP, COPY, DISPLACED, FAILED, LIFETIME, ROLLBACK, UPDATE
 from omega.apps.node.release import ReleaseOptions
 from omega.apps.node.runtime import App, AppError
 from omega.apps.node.transfer import rsync
@@ -25,6 +25,9 @@ from omega.backup.groups import BackupGroup
 from omega.core import files, job, layout, rpc, service_data
 from omega.core.errors import Cancelled, Failure
 from omega.repository import restic
+from omega.repository.catalog import CHECKPOINT_TAG, DELETED_TAG, EXPIRING_TAG
+from rpiomega.health.doctor import storage as findings
+from rpiomega.node.doctor.storage import FileSystem
 
 REAL_RUN = App.run
 
@@ -233,13 +236,14 @@ def test_nothing_starts_until_the_data_has_returned(node, monkeypatch):
     assert node.journal == ["db", "old", "db", "old"]
 
 
-def test_on_a_full_disk_the_app_matters_more_than_what_the_failed_version_wrote(node, monkeypatch):
+def test_on_a_full_disk_what_the_failed_version_wrote_is_renamed_aside(node, monkeypatch):
     update("old")
     monkeypatch.setattr(files, "free_bytes", lambda path: 0)
     assert proposals.for_update(version_of("new")).problem
     update("crashing")
     assert node.journal == ["db", "old", "db", "old"]
-    assert not kept_of(FAILED)
+    (displaced,) = kept_of(DISPLACED)
+    assert "crashing" in Path(displaced.place_of(str(node.folder / "journal"))).read_text()
 
 
 @pytest.mark.parametrize("kind", [COPY, ""])
@@ -260,25 +264,85 @@ def test_a_return_that_fails_leads_back_to_the_later_data(node):
     assert node.journal == ["db", "old", "db", "new", "db", "new"]
 
 
-def test_checkpoints_are_limited_by_number_and_age_and_deleted_with_the_data(node, monkeypatch):
-    for image in ("1", "2", "3", "crashing", "crashing"):
+def pass_days(monkeypatch, days):
+    later = time.time() + days * 86400
+    with monkeypatch.context() as patch:
+        patch.setattr(time, "time", lambda: later)
+        store.expire()
+    return later
+
+
+def test_a_checkpoint_lasts_its_days_whatever_follows_it(node, monkeypatch):
+    update("1")
+    document = node.folder / "volumes/db/document"
+    document.write_text("good")
+    first = update("2").checkpoint
+    document.write_text("damaged")
+    for image in ("1", "2", "3", "4"):
         update(image)
-    assert [item.version for item in store.read_all("shop")] == [
-        version_of(name).id for name in ("2", "crashing", "3", "crashing")
-    ]
-    store.expire()
-    assert len(store.read_all("shop")) == 4
-    monkeypatch.setattr(model, "LIFETIME", 0)
-    store.expire()
-    assert not os.listdir(naming.kept_of("shop"))
+    with monkeypatch.context() as patch:
+        patch.setattr(files, "free_bytes", lambda path: 0)
+        pass_days(patch, 13.9)
+    assert not update("1", restore=first).error
+    assert document.read_text() == "good"
+    pass_days(monkeypatch, 14.1)
+    assert not kept_of(UPDATE)
     storage.delete("shop")
     assert not os.listdir(layout.APP_DATA)
 
 
-@pytest.mark.parametrize(("age", "calls"), [(LIFETIME, []), (2 * LIFETIME, [["forget", "1"]])])
-def test_the_master_forgets_a_checkpoint_only_after_its_node(age, calls):
-    snapshot = {"id": "1", "time": "1970-01-01T00:00:00Z", "tags": [retention.CHECKPOINT_TAG]}
-    assert retention.plan([snapshot], {"daily": 1}, age) == calls
+@pytest.mark.parametrize("kind", [COPY, BACKUP])
+@pytest.mark.parametrize("reason", [ROLLBACK, FAILED])
+def test_an_edit_that_a_rewind_has_replaced_stays_until_the_owner_deletes_it(node, monkeypatch, kind, reason):
+    if kind == BACKUP:
+        set_up_backups(node)
+    update("old")
+    document = node.folder / "volumes/db/document"
+    document.write_text("draft")
+    checkpoint = update("new", checkpoint=kind).checkpoint
+    document.write_text("final")
+    if reason == ROLLBACK:
+        update("old", checkpoint=kind, restore=checkpoint)
+    else:
+        release.roll_back(version_of("old"), [], 0, checkpoint)
+    assert document.read_text() == "draft"
+
+    later = pass_days(monkeypatch, 400)
+    (entry,) = store.read_all("shop")
+    if kind == BACKUP:
+        assert entry.snapshot not in retention.expired_checkpoints(restic.snapshots(node.repository), later)
+    store.rewind(node.app, entry, 0)
+    assert document.read_text() == "final"
+
+    kept.delete("shop", entry.id)
+    if kind == BACKUP:
+        assert entry.snapshot in retention.expired_checkpoints(restic.snapshots(node.repository), later)
+
+
+@pytest.mark.parametrize(
+    ("tags", "age", "expired"),
+    [
+        ([[CHECKPOINT_TAG, EXPIRING_TAG]], LIFETIME, []),
+        ([[CHECKPOINT_TAG, EXPIRING_TAG]], 2 * LIFETIME, ["0"]),
+        ([[CHECKPOINT_TAG]], 2 * LIFETIME, []),
+        ([[CHECKPOINT_TAG], [f"{DELETED_TAG}0"]], LIFETIME, []),
+        ([[CHECKPOINT_TAG], [f"{DELETED_TAG}0"]], 2 * LIFETIME, ["0"]),
+        ([["a backup"], [f"{DELETED_TAG}0"]], 2 * LIFETIME, ["1"]),
+    ],
+)
+def test_the_master_forgets_a_checkpoint_only_after_its_node(tags, age, expired):
+    snapshots = [{"id": str(number), "time": "1970-01-01T00:00:00Z", "tags": item} for number, item in enumerate(tags)]
+    assert retention.plan(snapshots, {"daily": 1}, age) == ([["forget", *expired]] if expired else [])
+
+
+def test_status_names_the_kept_data_on_a_full_disk(node):
+    update("old")
+    update("crashing")
+    node.mounted.append("/mnt/other")
+    assert not kept.names_on("/mnt/other")
+    (finding,) = findings.file_systems("a", {"/": FileSystem(10, 9000, 50, False, kept=kept.names_on("/"))})
+    assert f"shop {kept_of(FAILED)[0].name}" in finding.message
+    assert "rpiomega kept rm" in finding.hint
 
 
 @pytest.mark.parametrize("writer", ["nobody", "app", "samba", "library", "label", "no backup", "backup disk"])

@@ -61,7 +61,7 @@ def test_the_new_files_of_a_rewind_are_counted_never_expire_and_can_be_put_back(
     release.roll_back(version_of("old", [photos]), [], 0, checkpoint)
     monkeypatch.setattr(model, "LIFETIME", 0)
     store.expire()
-    (displaced,) = store.read_all("shop")
+    (displaced,) = kept_of(DISPLACED)
     assert displaced.counts == {str(photos): 3}
 
     write(photos / "b.jpg", "newer")

@@ -39,7 +39,7 @@ def rewind(app: App, entry: ReleaseJournal, source: Checkpoint) -> ReleaseJourna
     if not is_saved:  # the current data is given up, so the way back leads to the source too
         entry = replace(entry, previous=entry.version, checkpoint=source)
     entry = entry.enter(RETURNING)
-    store.rewind(app, source, entry.release, keeps_folder=is_saved)
+    store.rewind(app, source, entry.release)
     if is_saved and source.reason == INCOMING:
         store.delete(app, source)
     return entry
@@ -62,28 +62,25 @@ def remove_emptied(checkpoint: Checkpoint) -> None:
             os.rmdir(tree.path)
 
 
-def return_data(app: App, entry: ReleaseJournal, checkpoint: Checkpoint) -> str:
-    """KEEPING and RETURNING: keep what a failed version wrote, and restore a checkpoint. Return a warning, or ""."""
+def return_data(app: App, entry: ReleaseJournal, checkpoint: Checkpoint) -> None:
+    """KEEPING and RETURNING: keep what a failed version wrote, and restore a checkpoint."""
     app.stop(entry.version)
     journal.free_reserve(app.name)
     is_renamed = checkpoint.kind == ASIDE and not replicas.live_volume(app.name)
-    warning = ""
     if entry.phase != RETURNING:
         entry = entry.enter(KEEPING)
         store.require(app, checkpoint)
         if is_renamed:
             _set_failed_aside(app, entry, checkpoint)
         else:
-            warning = _copy_failed(app, entry, checkpoint)
+            entry = _copy_failed(app, entry, checkpoint)
         entry.enter(RETURNING)
     if is_renamed:
         store.bring_back(app, checkpoint, entry.release)
     else:
-        # Its new files may be documents that it has accepted, but on a full card the earlier data needs their space.
-        changed = _changed_files(store.current_trees(app, checkpoint), checkpoint)
-        is_full = any(_is_full_folder(app, root, paths) for root, paths in changed.items())
-        store.rewind(app, checkpoint, entry.release, keeps_folder=not is_full)
-    return warning
+        # On a full card, the earlier data needs the space of the new files that are in the copy anyway.
+        keeps_folder = bool(entry.unsaved) or not _is_folder_full(app, checkpoint)
+        store.rewind(app, checkpoint, entry.release, keeps_folder)
 
 
 def _set_failed_aside(app: App, entry: ReleaseJournal, checkpoint: Checkpoint) -> None:
@@ -97,30 +94,29 @@ def create_aside(app: App, reason: str, trees: list[Tree], version: str, release
     return replace(store.create(app, ASIDE, reason, trees, release=release), version=version)
 
 
-def _copy_failed(app: App, entry: ReleaseJournal, checkpoint: Checkpoint) -> str:
+def _copy_failed(app: App, entry: ReleaseJournal, checkpoint: Checkpoint) -> ReleaseJournal:
+    """Copy what a failed version wrote; or else rename the files that it has changed, which needs no space."""
     trees = store.current_trees(app, checkpoint)
-    cause = entry.unsaved
-    if not cause:
+    if not entry.unsaved:
+        store.delete_drafts(app)  # of earlier attempts
         try:
             draft = store.create(app, checkpoint.kind, FAILED, trees, entry.version.id, entry.release)
             store.save(app, replace(draft, snapshot=checkpoint.snapshot, created=checkpoint.created))
-            return ""
+            return entry
         except (Failure, OSError) as error:
-            cause = str(error)
-        replace(entry, unsaved=cause).enter(KEEPING)
-    # Renaming the files that it has changed needs no space. But the app needs some in its folder.
-    changed = _changed_files(trees, checkpoint)
-    given_up = [root for root, paths in changed.items() if _is_full_folder(app, root, paths)]
-    store.displace(app, {root: paths for root, paths in changed.items() if root not in given_up}, entry.release)
-    return f"what the failed version wrote to {', '.join(given_up)} could not be kept: {cause}" if given_up else ""
+            if replicas.live_volume(app.name):  # no rename leaves the pool
+                raise
+            entry = replace(entry, unsaved=str(error)).enter(KEEPING)
+    store.delete_drafts(app)
+    changed = {tree.path: backends.changed_files(tree, checkpoint.created) for tree in trees}
+    store.displace(app, changed, entry.release)
+    return entry
 
 
-def _changed_files(trees: list[Tree], checkpoint: Checkpoint) -> dict[str, list[str]]:
-    return {tree.path: backends.changed_files(tree, checkpoint.created) for tree in trees}
-
-
-def _is_full_folder(app: App, root: str, changed: list[str]) -> bool:
-    if not within(root, scope.folder_of(app.name)):
-        return False
-    needed = store.MIN_FREE + sum(map(os.path.getsize, changed))
-    return bool(replicas.live_volume(app.name)) or files.free_bytes(root) < needed
+def _is_folder_full(app: App, checkpoint: Checkpoint) -> bool:
+    folder = scope.folder_of(app.name)
+    needed = store.MIN_FREE
+    for tree in store.current_trees(app, checkpoint):
+        if within(tree.path, folder):
+            needed += sum(map(os.path.getsize, backends.changed_files(tree, checkpoint.created)))
+    return files.free_bytes(folder) < needed

@@ -118,7 +118,8 @@ def unusable_data(app: str) -> Failure | None:
     if entry and entry.phase in RENAMING:
         return Failure("a restore or a move is replacing its data", hint)
     if entry and entry.phase in MIXED:
-        return Failure("waits for its earlier data", f"{hint}; if that cannot finish: rpiomega restore app {app}")
+        hint += f"; if it lacks space, see `rpiomega kept ls`; if it cannot finish: rpiomega restore app {app}"
+        return Failure("waits for its earlier data", hint)
     return None
 
 

@@ -17,7 +17,7 @@ from omega.apps.node.checkpoints import aside, libraries, scope, store
 from omega.apps.node.checkpoints.model import CONTENTS, FAILOVER, REPLACED, Checkpoint, Reason
 from omega.apps.node.runtime import App
 from omega.apps.trees import Tree
-from omega.core import files, layout
+from omega.core import files, layout, mounts
 from omega.core.errors import Failure
 from omega.core.schema import Name, Timestamp
 
@@ -52,6 +52,19 @@ def read_all() -> list[KeptData]:
     """Return what this node keeps, also of removed apps."""
     checkpoints = [checkpoint for app in store.apps() for checkpoint in store.read_all(app)]
     return [*map(_of_checkpoint, checkpoints), *_of_failovers(), *_of_other_restores()]
+
+
+def names_on(path: str) -> list[str]:
+    """Return "APP NAME" of the checkpoints that take space on the disk of a path, the oldest first."""
+    points = mounts.known("1")
+    disk = mounts.mount_point(os.path.realpath(path), points)
+    found = []
+    for app in store.apps():
+        for item in store.read_all(app):
+            if any(mounts.mount_point(folder, points) == disk for folder in item.folders.values()):
+                found.append(item)
+    found.sort(key=lambda item: int(item.id))
+    return [f"{item.app} {item.name}" for item in found]
 
 
 def _of_checkpoint(item: Checkpoint) -> KeptData:

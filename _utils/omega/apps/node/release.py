@@ -119,8 +119,7 @@ def activate(version: AppVersion, options: ReleaseOptions) -> Activation:
             return _activate_first(app, previous, version, options.timeout)
 
         result = _replace(app, previous, version, options)
-        if not options.source:  # after a failure, the owner may try that checkpoint again
-            store.prune(app)
+        store.prune(app)
         return replace(result, kept=store.describe_kept(app, options.release)) if result.is_active else result
 
 
@@ -235,9 +234,9 @@ def _roll_back(entry: ReleaseJournal) -> str:
     try:
         _require_lease(app, entry)
         if entry.checkpoint and entry.phase in journal.UNSETTLED:
-            warning = data_phases.return_data(app, entry, entry.checkpoint)
+            data_phases.return_data(app, entry, entry.checkpoint)
             _write_version(entry.previous)
-            notes = filter(None, [*store.describe_kept(app, entry.release), warning])
+            notes = store.describe_kept(app, entry.release)
             outcome = "; ".join([f"{outcome}, with the data from before", *notes])
         journal.free_reserve(app.name)
         previous = entry.previous

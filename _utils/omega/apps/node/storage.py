@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import glob
 import os
@@ -11,7 +12,7 @@ from urllib.parse import quote
 from omega.apps import naming
 from omega.apps.node import replicas
 from omega.apps.node.checkpoints import scope, store
-from omega.apps.node.checkpoints.model import INCOMING, Checkpoint
+from omega.apps.node.checkpoints.model import BACKUP, INCOMING, Checkpoint
 from omega.apps.node.runtime import App, AppError, absent_disk, engine
 from omega.apps.trees import outermost
 from omega.apps.version import AppVersion
@@ -164,6 +165,10 @@ def delete(name: str) -> None:
     app = App(name)
     with app.locked():
         app.remove(app.installed())
+        for checkpoint in store.read_all(name):
+            if checkpoint.kind == BACKUP and not _is_spared(checkpoint):
+                with contextlib.suppress(Failure):  # without the backups, the snapshot only takes their space
+                    store.delete(app, checkpoint)
     for folder in _folders(name):
         files.remove_tree_atomically(folder)  # the next deployment would start on half of the data
     with app.locked():

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 
 from omega.apps.node.replicas import PoolState
 from omega.core import damage, limits, mounts
@@ -11,6 +12,7 @@ from rpiomega.health.finding import Finding
 from rpiomega.node.doctor.storage import FileSystem, WriteLatency
 
 REPLICATION_GUIDE = "see `rpiomega help replication troubleshooting`"
+MAX_KEPT_NAMES = 3
 # Milliseconds for a small synchronous write. Good SD cards have a median of 3 to 30.
 MEDIAN_WRITE_WARNING, MEDIAN_WRITE_ERROR, SLOWEST_WRITE_WARNING = 100.0, 500.0, 2000.0
 
@@ -25,7 +27,7 @@ def file_systems(node: str, by_path: dict[str, FileSystem], backup_disk: str = "
             yield from _system_disk(node, path, state)
         elif is_nearly_full(state.free_mb, state.total_mb) and path != mounts.mount_point(backup_disk, by_path):
             hint = f"`rpiomega top {node}` shows what fills it"
-            yield Finding(node, "space", "warning", _describe_space(path, state), hint)
+            yield _with_kept_data(Finding(node, "space", "warning", _describe_space(path, state), hint), state)
 
 
 def is_nearly_full(free: int, total: int) -> bool:
@@ -38,7 +40,7 @@ def pool(node: str, state: PoolState) -> Iterator[Finding]:
     if state.problem:
         yield Finding(node, "pool", "error", f"it takes no part in replication: {state.problem}", REPLICATION_GUIDE)
     elif state.used > limits.POOL_USED_RATIO:
-        hint = "delete files of a replicated app, or increase `replication.size` and run rpiomega apply"
+        hint = "delete an app's files or kept data (`rpiomega kept ls`), or increase `replication.size` and apply"
         yield Finding(node, "pool-full", "warning", f"its pool is {state.used:.0%} full", hint)
 
 
@@ -71,7 +73,18 @@ def _space(node: str, path: str, state: FileSystem) -> Iterator[Finding]:
             f"`rpiomega top {node}` shows what fills it, and how to free space; "
             f"`rpiomega bootstrap {node} --dry-run` shows whether the root file system can grow"
         )
-        yield Finding(node, "space", "error" if is_critical else "warning", message, hint)
+        yield _with_kept_data(Finding(node, "space", "error" if is_critical else "warning", message, hint), state)
+
+
+def _with_kept_data(finding: Finding, state: FileSystem) -> Finding:
+    """A node deletes no kept data to make room, so the owner must hear of it."""
+    if not state.kept:
+        return finding
+    names = ", ".join(state.kept[:MAX_KEPT_NAMES])
+    if len(state.kept) > MAX_KEPT_NAMES:
+        names += f" and {len(state.kept) - MAX_KEPT_NAMES} more"
+    hint = f"see `rpiomega kept ls`, and delete what you no longer need with `rpiomega kept rm`; {finding.hint}"
+    return replace(finding, message=f"{finding.message}; it has kept data: {names}", hint=hint)
 
 
 def _describe_space(path: str, state: FileSystem) -> str:

@@ -10,10 +10,12 @@ import statistics
 import tempfile
 import time
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Optional
 
+from omega.apps.node import kept
 from omega.core import layout, limits, mount_health, mounts
+from omega.core.errors import Failure
 from rpiomega.node.board import Board
 
 FOLDERS = ("/", "/etc", "/var", layout.DEFAULT_DOCKER_ROOT, layout.DEFAULT_CONTAINERD_ROOT, "/boot", "/boot/firmware")
@@ -29,6 +31,7 @@ class FileSystem:
 
     :param inodes: the free inodes in percent; None for FAT and btrfs, which do not count them
     :param is_system: the system or Docker is on it; otherwise it has only the owner's data
+    :param kept: as from `omega.apps.node.kept.names_on`
     """
 
     free_mb: int
@@ -36,6 +39,7 @@ class FileSystem:
     inodes: Optional[int]
     read_only: bool
     is_system: bool = True
+    kept: list[str] = field(default_factory=list)
 
 
 @dataclass(frozen=True)
@@ -65,6 +69,8 @@ def file_systems(board: Board, folders: Sequence[str] = ()) -> dict[str, FileSys
             by_path[folder] = state
     if board.live:
         by_path |= dict(_data_disks(list(by_path)))
+        with contextlib.suppress(OSError, Failure):  # the space matters more; `kept ls` has the error
+            by_path = {path: replace(state, kept=kept.names_on(path)) for path, state in by_path.items()}
     return by_path
 
 

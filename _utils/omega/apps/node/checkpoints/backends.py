@@ -178,6 +178,8 @@ class PoolSnapshot(Backend):
         return os.path.realpath(checkpoint.location) + path.removeprefix(scope.folder_of(self.app.name))
 
     def delete(self, checkpoint: Checkpoint) -> None:
+        if checkpoint.location and not os.path.isdir(self._path(checkpoint)) and not os.path.ismount(layout.POOL):
+            raise Failure("the pool is not mounted", "rpiomega status")
         if os.path.isdir(self._path(checkpoint)):
             self._run(["btrfs", "subvolume", "delete", self._path(checkpoint)], "btrfs")
 
@@ -224,7 +226,14 @@ class BackupSnapshot(Backend):
         snapshots.restore(restic.node_repository(), checkpoint.snapshot, root, live)
 
     def delete(self, checkpoint: Checkpoint) -> None:
-        """Do nothing: a node cannot delete its snapshots. The master does, in `omega.backup.retention`."""
+        """A node cannot delete its snapshots, so ask the master to: see `omega.backup.retention`."""
+        if not checkpoint.location or not os.path.exists(layout.BACKUP_SETTINGS):
+            return
+        try:
+            snapshots.mark_deleted(restic.node_repository(), checkpoint)
+        except Failure:
+            if not checkpoint.expires:  # otherwise the master forgets it by its age
+                raise
 
 
 # What was set aside has the layout of a copy.

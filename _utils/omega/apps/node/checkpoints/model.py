@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Annotated, Optional
 
+from omega.apps import naming
 from omega.apps.trees import Tree
 from omega.core import rfc3339, units
 from omega.core.errors import Failure
@@ -90,13 +91,18 @@ class Checkpoint:
         return f"{self.reason}-{self.id}"
 
     @property
+    def record(self) -> str:
+        """The file with these fields, on its node."""
+        return f"{naming.kept_of(self.app)}/{self.id}.json"
+
+    @property
     def expires(self) -> Optional[float]:
-        """The Unix time at which its node deletes it; None if it may have the only copy of a file."""
-        if self.reason == INCOMING:
+        """The Unix time at which its node deletes it; None if it may have the only copy of a write."""
+        if self.reason == INCOMING:  # the backup, or the node of the move, has it too
             return int(self.id) + LIFETIME
-        if self.kind == ASIDE or (self.kind == POOL and self.reason in (ROLLBACK, RESTORE)):
-            return None
-        return self.created + LIFETIME
+        if self.reason == UPDATE:  # the app went on with this data
+            return self.created + LIFETIME
+        return None
 
     @property
     def contents(self) -> str:

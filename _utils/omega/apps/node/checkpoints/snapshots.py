@@ -21,7 +21,7 @@ from omega.core.errors import Failure
 from omega.core.service_data import within
 from omega.repository import disk_health, manifest, restic
 from omega.repository.backup_targets import DISK
-from omega.repository.catalog import CHECKPOINT_TAG, PRECOPY_TAG, time_of
+from omega.repository.catalog import CHECKPOINT_TAG, DELETED_TAG, EXPIRING_TAG, PRECOPY_TAG, time_of
 from omega.repository.errors import ResticError
 from omega.repository.restic import Repository, escape_pattern
 
@@ -46,8 +46,16 @@ def prepare(repository: Repository, draft: Checkpoint, on_status: Callable[[Any]
 def save(repository: Repository, draft: Checkpoint) -> str:
     """Upload what has changed since the draft's snapshot, and return the ID of the new one."""
     require_space(repository, draft)
+    tags = ["--tag", CHECKPOINT_TAG]
+    if draft.expires:
+        tags += ["--tag", EXPIRING_TAG]
     # The app is down, so this does not wait for the end of a prune.
-    return _upload(repository, draft, ["--tag", CHECKPOINT_TAG, "--retry-lock", "10s"])
+    return _upload(repository, draft, [*tags, "--retry-lock", "10s"])
+
+
+def mark_deleted(repository: Repository, checkpoint: Checkpoint) -> None:
+    """Add a tiny snapshot whose tag lets the master forget that of a checkpoint."""
+    restic.run(repository, ["backup", "--tag", DELETED_TAG + checkpoint.snapshot, "--", checkpoint.record])
 
 
 def require_space(repository: Repository, draft: Checkpoint) -> None:

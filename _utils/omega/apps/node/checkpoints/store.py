@@ -18,15 +18,14 @@ from dataclasses import asdict, replace
 from omega.apps import naming
 from omega.apps.node import journal, replicas, runtime
 from omega.apps.node.checkpoints import aside, backends, scope
-from omega.apps.node.checkpoints.model import ASIDE, BACKUP, DISPLACED, FAILED, INCOMING, POOL, UPDATE, Checkpoint
+from omega.apps.node.checkpoints.model import ASIDE, BACKUP, DISPLACED, INCOMING, POOL, UPDATE, Checkpoint
 from omega.apps.node.runtime import App
 from omega.apps.trees import Tree
-from omega.core import events, files, formats, limits, mounts, schema
+from omega.core import events, files, formats, layout, mounts, schema
 from omega.core.errors import Failure
 from omega.core.service_data import within
 
-KEPT_VERSIONS = 2
-MIN_FREE = 100_000_000  # bytes: with less, the app needs the space of its checkpoints
+MIN_FREE = 100_000_000  # bytes: with less, a disk is too full for an app
 
 
 def apps() -> list[str]:
@@ -41,6 +40,8 @@ def read_all(name: str) -> list[Checkpoint]:
 
 def _is_listed(checkpoint: Checkpoint) -> bool:
     if checkpoint.kind in (BACKUP, ASIDE):  # their disks may be absent
+        return bool(checkpoint.location)
+    if checkpoint.kind == POOL and not os.path.ismount(layout.POOL):
         return bool(checkpoint.location)
     return os.path.isdir(checkpoint.location)
 
@@ -173,21 +174,19 @@ def require(app: App, checkpoint: Checkpoint) -> None:
     _backend(app, checkpoint).require(checkpoint)
 
 
-def rewind(app: App, checkpoint: Checkpoint, release: float, keeps_folder: bool = False) -> None:
+def rewind(app: App, checkpoint: Checkpoint, release: float, keeps_folder: bool = True) -> None:
     """
     Copy a checkpoint over the data of the stopped app, durably. After an error or a power cut, call it again.
 
     The files that it does not have are displaced first.
 
     :param release: as in `Checkpoint`
-    :param keeps_folder: also displace those in the app's folder, instead of deleting them
+    :param keeps_folder: False deletes those in the app's folder, because another checkpoint has them for good
     """
     trees = current_trees(app, checkpoint)
     backend = _backend(app, checkpoint)
     backend.require(checkpoint)
-    for draft in _read(app.name):
-        if not draft.location:
-            delete(app, draft)
+    delete_drafts(app)
     displaced = {}
     for tree in trees:
         new_paths = backend.new_paths(checkpoint, tree)
@@ -265,40 +264,34 @@ def is_empty(checkpoint: Checkpoint) -> bool:
     return checkpoint.kind == ASIDE and not any(Tree(folder).has_files() for folder in checkpoint.folders.values())
 
 
+def delete_drafts(app: App) -> None:
+    """Free the space of the copies that were not completed."""
+    for draft in _read(app.name):
+        if not draft.location:
+            delete(app, draft)
+
+
 def prune(app: App) -> None:
-    """Unless a release is unfinished, delete the drafts, and all but the newest checkpoints of updates."""
+    """Unless a release is unfinished, delete the drafts and the checkpoints without a file."""
     if journal.phase(app.name):
         return
-    listed = read_all(app.name)
-    updates = [item for item in listed if item.reason == UPDATE]
-    newest = {item.version: item for item in updates}
-    wanted = [item for item in updates if item in newest.values()][-KEPT_VERSIONS:]
     for checkpoint in _read(app.name):
-        is_superseded = checkpoint in updates and checkpoint not in wanted
         is_unused = is_empty(checkpoint) and checkpoint.reason != INCOMING
-        if is_superseded or is_unused or checkpoint not in listed:
+        if is_unused or not _is_listed(checkpoint):
             with contextlib.suppress(Failure, OSError):  # `expire` tries again
                 delete(app, checkpoint)
 
 
 def expire() -> None:
-    """Delete the checkpoints of all apps that have expired, and those of updates that fill their disk."""
+    """Delete the checkpoints of all apps that have expired. A full disk is no reason: `status` tells the owner."""
     for app in map(App, apps()):
         with contextlib.suppress(Failure, OSError), app.locked(wait=False):
             if journal.phase(app.name):
                 continue
             prune(app)
             for checkpoint in read_all(app.name):
-                if checkpoint.expires and (checkpoint.expires < time.time() or _is_in_the_way(checkpoint)):
+                if checkpoint.expires and checkpoint.expires < time.time():
                     delete(app, checkpoint)
-
-
-def _is_in_the_way(checkpoint: Checkpoint) -> bool:
-    if checkpoint.kind == BACKUP or checkpoint.reason not in (UPDATE, FAILED):
-        return False
-    if checkpoint.kind == POOL and (pool := replicas.read_status()) and pool.used > limits.POOL_USED_RATIO:
-        return True
-    return files.free_bytes(checkpoint.location) < MIN_FREE
 
 
 def delete(app: App, checkpoint: Checkpoint) -> None:
@@ -309,7 +302,7 @@ def delete(app: App, checkpoint: Checkpoint) -> None:
         if checkpoint.version and len(set(checkpoint.folders.values())) > 1:  # a power cut may leave one of them
             write(replace(checkpoint, version=""))
     _backend(app, checkpoint).delete(checkpoint)
-    files.remove(_file_of(checkpoint))
+    files.remove(checkpoint.record)
 
 
 # -- the records -------------------------------------------------------------------------------------------
@@ -318,7 +311,7 @@ def delete(app: App, checkpoint: Checkpoint) -> None:
 def write(checkpoint: Checkpoint) -> Checkpoint:
     """Record a checkpoint durably, and return it."""
     os.makedirs(naming.kept_of(checkpoint.app), 0o700, exist_ok=True)
-    files.write(_file_of(checkpoint), formats.CHECKPOINT.dumps(asdict(checkpoint)), 0o600)
+    files.write(checkpoint.record, formats.CHECKPOINT.dumps(asdict(checkpoint)), 0o600)
     return checkpoint
 
 
@@ -352,10 +345,6 @@ def _next_id(app: App) -> str:
     """The Unix time, so that no ID is used twice; but ascending even if the clock is not."""
     successors = [int(checkpoint.id) + 1 for checkpoint in _read(app.name)]
     return str(max([int(time.time()), *successors]))
-
-
-def _file_of(checkpoint: Checkpoint) -> str:
-    return f"{naming.kept_of(checkpoint.app)}/{checkpoint.id}.json"
 
 
 if __name__ == "__main__":
