@@ -14,7 +14,7 @@ import restic_repository
 from simulated_docker import SimulatedNode, install, version_of
 
 from omega.apps import naming, ownership
-from omega.apps.node import control, journal, kept, recovery, release, storage, supervisor
+from omega.apps.node import control, file_servers, journal, kept, recovery, release, storage, supervisor
 from omega.apps.node.checkpoints import backends, model, proposals, scope, store
 from omega.apps.node.checkpoints.model import BACKUP, COPY, DISPLACED, FAILED, LIFETIME, ROLLBACK, UPDATE
 from omega.apps.node.release import ReleaseOptions
@@ -47,7 +47,7 @@ def create_node(root, patch):
     patch.setattr(App, "run", run)
     patch.setattr(restic, "node_repository", lambda: node.repository)
     patch.setattr(rsync, "install_packages", lambda: None)
-    patch.setattr(scope, "FILE_SERVERS", {str(root / "smb.conf"): scope.FILE_SERVERS["/etc/samba/smb.conf"]})
+    patch.setattr(file_servers, "shares", dict)
     patch.setattr(files, "free_bytes", lambda path: 10**12)
     node.add_supervisor()
     return node
@@ -357,7 +357,7 @@ def test_a_path_that_is_not_the_apps_alone_is_named_and_left_out(node, tmp_path,
         del other.compose["services"]["db"]
         install(other)
     elif writer == "samba":
-        (tmp_path / "smb.conf").write_text(f"[media]\n  path = {media}\n")
+        monkeypatch.setattr(file_servers, "shares", lambda: {str(media): "Samba"})
     elif writer == "library":
         version.uses[str(media)] = ownership.LIBRARY
     settings = {"no backup": {"volumes": {str(media): "no"}}, "backup disk": {"disk": str(tmp_path), "cluster": "home"}}

@@ -11,7 +11,7 @@ from urllib.parse import quote
 
 from omega.apps import mounts as app_mounts
 from omega.apps import naming, ownership
-from omega.apps.node import requirements, runtime
+from omega.apps.node import file_servers, requirements, runtime
 from omega.apps.node.checkpoints.model import Proposal
 from omega.apps.ownership import LIBRARY, OWN, Claim
 from omega.apps.trees import Tree, common, covered
@@ -21,8 +21,6 @@ from omega.core.errors import Failure
 from omega.core.service_data import DISPOSABLE, SHARED, within
 
 BACKUP_LABEL = "rpiomega.backup"  # see omega.backup.modes
-# {configuration of a file server: the pattern of a shared directory}; smb.conf(5) and exports(5).
-FILE_SERVERS = {"/etc/samba/smb.conf": r'(?m)^\s*path\s*=\s*"?(/[^"\n]*)', "/etc/exports": r"(?m)^(/\S+)"}
 NOT_BACKED_UP = "its backup mode is `no`"
 _COMMON_DIRECTORY = re.compile(r"/(home(/[^/]+)?|media|mnt|opt|root|srv|usr)")
 
@@ -49,7 +47,8 @@ def of(version: AppVersion) -> Scope:
     claims = [*mounted, *foreign_claims(app), *_claims_of_the_node(app, mounted)]
     own = _split_at_mount_points(ownership.own_trees(app, claims))
     data = [claim.path for claim in mounted if claim.path != folder_of(app) and covered(claim.path, own)]
-    return Scope(own, ownership.library_trees(app, claims), ownership.paths_left(app, claims), data)
+    libraries = ownership.library_trees(app, claims) + ownership.read_only_trees(_read_only_libraries(version), claims)
+    return Scope(own, libraries, ownership.paths_left(app, claims), data)
 
 
 def folder_of(app: str) -> str:
@@ -142,15 +141,19 @@ def _own_claims(version: AppVersion) -> list[Claim]:
     return claims + _external_volumes(version)
 
 
+def _read_only_libraries(version: AppVersion) -> list[str]:
+    installed = [mount for mounted in runtime.installed_mounts().values() for mount in mounted]
+    return [app_mounts.resolve_trusted(path, installed) for path in version.read_only_libraries()]
+
+
 def foreign_claims(app: str) -> list[Claim]:
     """Return where others write on this node: apps, containers, people through a file server, and the cluster."""
     claims = list(_of_containers(app))
     for version in runtime.versions():
         if version.name != app:
             claims += ownership.claims_of(version) + _external_volumes(version)
-    for configuration, pattern in FILE_SERVERS.items():
-        for path in re.findall(pattern, files.read(configuration) or ""):
-            claims.append(Claim(path.strip(), "", LIBRARY, f"{configuration} shares it"))
+    for path, server in file_servers.shares().items():
+        claims.append(Claim(path, "", LIBRARY, f"{server} shares it"))
     for path in filter(None, (app_mounts.backup_folder(), layout.APP_DATA, *app_mounts.docker_directories())):
         claims.append(Claim(path, "", LIBRARY, "it belongs to the cluster"))
     hanging = requirements.hanging_shares()
