@@ -580,10 +580,10 @@ class SimulatedCluster(Cluster):
     def directory_read_state(self, node, path):
         return DirectoryState(path, 2**40, has_data=path in node.data)
 
-    def directory_list_changes(self, node, path, since, final):
+    def directory_list_changes(self, node, path, since, final, excluded=None):
         return Changes(len(self.writes), [str(write.number) for write in node.data[path][since:]])
 
-    def directory_checksum_original(self, node, path, changed):
+    def directory_checksum_original(self, node, path, changed, excluded=None):
         return Checksum(len(node.data[path]), 0, "")
 
     def directory_checksum_copy(self, node, staging, changed):

@@ -28,7 +28,6 @@ FILE = "file"
 DIRECTORY = "directory"
 LINK = "link"
 SPECIAL = "special file"
-SAME = "same"  # a file that an earlier pass of `file_mirror` has sent
 END = "end"
 BLOCK = 1 << 16  # bytes
 MAX_HEADER = 1 << 15  # bytes
@@ -47,7 +46,7 @@ class CopyError(ClassifiedFailure):
 class Header:
     """An entry of a stream. `size`: of a file, in bytes; `target`: of a link."""
 
-    kind: Annotated[str, schema.Matches("|".join([FILE, DIRECTORY, LINK, SPECIAL, SAME, END]))]
+    kind: Annotated[str, schema.Matches("|".join([FILE, DIRECTORY, LINK, SPECIAL, END]))]
     name: str = ""
     mode: int = 0
     uid: int = 0
@@ -194,7 +193,7 @@ def _changed(entry: StreamEntry) -> CopyError:
     return CopyError("changed", f"{entry.path} changed while it was read", "try again, or stop what writes it")
 
 
-def check_depth(entry: StreamEntry, depth: int) -> None:
+def _check_depth(entry: StreamEntry, depth: int) -> None:
     """Raise CopyError for an entry that is more than MAX_DEPTH directories deep."""
     if depth > MAX_DEPTH:
         raise CopyError("too_large", f"{entry.path} is more than {MAX_DEPTH} directories deep", "copy it by itself")
@@ -205,11 +204,11 @@ def check_depth(entry: StreamEntry, depth: int) -> None:
 
 def pack(entry: StreamEntry, depth: int = 0) -> Iterator[bytes]:
     """Yield the stream of a file or tree, without entries that vanish meanwhile. Raise CopyError or OSError."""
-    check_depth(entry, depth)
+    _check_depth(entry, depth)
     status = entry.status()
     if not status:
         return
-    header = header_of(entry, status)
+    header = _header_of(entry, status)
     if header.kind == FILE:
         yield from _pack_file(entry)
     elif header.kind == DIRECTORY:
@@ -226,7 +225,7 @@ def pack(entry: StreamEntry, depth: int = 0) -> Iterator[bytes]:
 
 def _pack_file(entry: StreamEntry) -> Iterator[bytes]:
     with entry.open_file() as file:
-        header = header_of(entry, os.fstat(file.fileno()))
+        header = _header_of(entry, os.fstat(file.fileno()))
         yield header.encode()
         try:
             yield from read_content(file, header)
@@ -234,7 +233,7 @@ def _pack_file(entry: StreamEntry) -> Iterator[bytes]:
             raise _changed(entry) from None
 
 
-def header_of(entry: StreamEntry, status: os.stat_result) -> Header:
+def _header_of(entry: StreamEntry, status: os.stat_result) -> Header:
     """Return the header of an entry, without the target of a link."""
     mode = status.st_mode & PERMISSIONS
     return Header(_kind_of(status), entry.name, mode, status.st_uid, status.st_gid, status.st_mtime, status.st_size)
@@ -331,7 +330,7 @@ class Unpacker:
         return names[0] != "" and ups < depth and ".." not in names[ups:]
 
     def _write(self, target: StreamEntry, header: Header, depth: int) -> None:
-        check_depth(target, depth)
+        _check_depth(target, depth)
         if header.kind == FILE:
             self._write_file(target, header)
         elif header.kind == DIRECTORY:

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 
 from omega.apps.node.transfer import directory
 from omega.apps.node.transfer.rsync import CopyPass
-from omega.apps.node.transfer.tree import Checksum
+from omega.apps.node.transfer.tree import Changes, Checksum
 from omega.core import units
 from omega.core.errors import NodeError
 from omega.plans.cluster import Cluster
@@ -45,13 +45,29 @@ class Copier:
         """Copy the last changes of a stopped app. Raise NodeError if the copy then differs from the original."""
         self._run_pass(cluster, final=True)
 
+    def list_changes(self, cluster: Cluster, since: int | None, final: bool) -> Changes:
+        """Return the source's changes since a time of its clock."""
+        return cluster.call(self.source, directory.list_changes, self.path, since, final)
+
+    def send(self, cluster: Cluster, copy_pass: CopyPass) -> int:
+        """Run rsync on both ends, and return the bytes that the source has sent."""
+        return cluster.copy(self.source, self.target, copy_pass)
+
+    def checksum_original(self, cluster: Cluster, changed: list[str]) -> Checksum:
+        """Return the source's checksum."""
+        return cluster.call(self.source, directory.checksum_original, self.path, changed)
+
+    def checksum_copy(self, cluster: Cluster, changed: list[str]) -> Checksum:
+        """Return the target's checksum."""
+        return cluster.call(self.target, directory.checksum_copy, self.staging, changed)
+
     def _run_pass(self, cluster: Cluster, verify: bool = False, final: bool = False) -> float:
         """Copy the changes since the last pass, and return the duration in seconds."""
         started = time.monotonic()
-        changes = cluster.call(self.source, directory.list_changes, self.path, self._last_pass, final)
+        changes = self.list_changes(cluster, self._last_pass, final)
         changed = None if self._last_pass is None else changes.files
         self._last_pass = changes.time
-        sent = cluster.copy(self.source, self.target, CopyPass(self.path, self.staging, changed, verify, final))
+        sent = self.send(cluster, CopyPass(self.path, self.staging, changed, verify, final))
 
         summary = "live copy verified" if verify else "live copy"
         if final:
@@ -62,12 +78,9 @@ class Copier:
         return seconds
 
     def _compare(self, cluster: Cluster, changed: list[str]) -> Checksum:
-        def checksum_original() -> Checksum:
-            return cluster.call(self.source, directory.checksum_original, self.path, changed)
-
         with ThreadPoolExecutor() as workers:  # the app is down meanwhile
-            original = workers.submit(checksum_original)
-            copy = cluster.call(self.target, directory.checksum_copy, self.staging, changed)
+            original = workers.submit(self.checksum_original, cluster, changed)
+            copy = self.checksum_copy(cluster, changed)
         if copy != original.result():
             hint = f"look for a process that writes to it on {self.source} (`lsof`), and for card errors (`dmesg`)"
             raise NodeError(f"the copy of {self.path} on {self.target} differs from the original", hint)

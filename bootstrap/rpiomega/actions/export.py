@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
 import re
 import shlex
 import subprocess
+import sys
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 
@@ -16,15 +18,15 @@ from omega.apps.state import FINISHED, STOPPED
 from omega.apps.version import AppVersion
 from omega.core import units
 from omega.core.errors import Failure
-from omega.core.file_stream import CopySummary
 from omega.core.service_data import DISPOSABLE
 from rpiomega.actions.app_files import DeployedApp
+from rpiomega.actions.export_copy import ExportCopy, Route
 from rpiomega.apps import local_root, locations, plain_project
-from rpiomega.apps.plain_project import PlainProject, Surroundings
+from rpiomega.apps.plain_project import UNUSED, PlainProject, Surroundings
 from rpiomega.errors import BadInput, Refused, Stopped
 from rpiomega.node import export_pipe
-from rpiomega.node.export_pipe import ReadRequest, WriteRequest
-from rpiomega.remote.export_transfer import Reader, Writer
+from rpiomega.remote.export_transfer import Writer
+from rpiomega.remote.relay import Peer
 from rpiomega.remote.session import Session
 
 AUTO, ALL, NONE = "auto", "all", "none"  # `--host-paths`
@@ -75,10 +77,11 @@ def export(session: Session, request: ExportRequest) -> None:
         project = plain_project.convert(app.record, Surroundings(left, addresses, others))
         notes = [*project.notes, *_describe_shared(app, project, others), *left.values()]
         if session.dry_run:
-            session.say(*(f"would copy {_origin(app, project, place)} to ./{place}" for place in project.trees), *notes)
+            session.say(*(f"would copy {_origin(app, project, place)} to ./{place}" for place in project.trees))
+            session.say(f"would copy the rest of the app's folder to ./{UNUSED}", *notes)
             return
         with _writer(session, request.destination) as writer:
-            _write(app, project, writer, running, request)
+            notes += _write(app, project, writer, running, request)
     session.say(*notes)
     _say_next_steps(session, _name(app), request, is_running=bool(running) and not request.leave_stopped)
 
@@ -145,6 +148,10 @@ def _writer(session: Session, destination: Destination) -> Iterator[Writer]:
             host = stack.enter_context(session.host(destination.host, destination.user))
             writer = Writer.on_host(host.remote, destination.folder)
         else:
+            if sys.platform != "linux":
+                raise BadInput(
+                    "only Linux can hold an app's files as they are", "export to HOST:FOLDER, such as a node"
+                )
             if os.geteuid():
                 session.say("sudo writes the folder, so that the files keep their owners")
             command = [*local_root.command(export_pipe.__name__), os.path.abspath(destination.folder)]
@@ -154,34 +161,18 @@ def _writer(session: Session, destination: Destination) -> Iterator[Writer]:
         yield writer
 
 
-def _write(app: DeployedApp, project: PlainProject, writer: Writer, running: list[str], request: ExportRequest) -> None:
-    session = app.cluster.session
-    with contextlib.closing(Reader(app.connect(), _name(app))) as reader:
-        for place, image in project.images.items():
-            session.say(f"copying the image for ./{place}")
-            writer.write(WriteRequest(place), reader.read(ReadRequest(image=image)))
-        if running:
-            session.say(f"copying {_name(app)} from {app.node} while it runs")
-            _copy_trees(project, reader, writer, is_live=True)
-        with _stopped(app, running, request):
-            summaries = _copy_trees(project, reader, writer, is_live=False)
-            texts = [[name, text] for name, text in project.texts().items()]
-            writer.write(WriteRequest(mounted=project.mounted, texts=texts))
-            for place, summary in summaries.items():
-                session.say(f"  ./{place}: {_describe(summary)}")
-
-
-def _copy_trees(project: PlainProject, reader: Reader, writer: Writer, is_live: bool) -> dict[str, CopySummary]:
-    summaries = {}
-    for place, tree in sorted(project.trees.items()):
-        stream = reader.read(ReadRequest(tree.path, excluded=tree.excluded, is_live=is_live))
-        summaries[place] = writer.write(WriteRequest(place), stream)
-    return summaries
-
-
-def _describe(summary: CopySummary) -> str:
-    text = f"{units.count(summary.files, 'file')}, {units.size(summary.bytes)}"
-    return f"{text}, without {summary.skipped} sockets, pipes or devices" if summary.skipped else text
+def _write(
+    app: DeployedApp, project: PlainProject, writer: Writer, running: list[str], request: ExportRequest
+) -> list[str]:
+    """Write the folder, and return what the owner should know of its files."""
+    route = Route(app.node, functools.partial(Peer, app.connect(), app.node), writer)
+    copy = ExportCopy(app.cluster, _name(app), project, route)
+    copy.prepare()
+    if running:
+        app.cluster.say(f"copying {_name(app)} from {app.node} while it runs")
+        copy.copy_live()
+    with _stopped(app, running, request):
+        return copy.finish()
 
 
 @contextlib.contextmanager

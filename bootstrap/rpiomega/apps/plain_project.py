@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import os
+import re
 import sys
 import zlib
 from collections.abc import Collection, Iterator, Mapping
@@ -15,7 +16,7 @@ import yaml
 
 from omega.apps import naming
 from omega.apps.mounts import bound_directory
-from omega.apps.records.record_store import AppRecord
+from omega.apps.records.record_store import AppRecord, AppRoutes
 from omega.apps.trees import Tree, outermost
 from omega.apps.version import AppVersion, Forward
 from omega.core import compose_file, files, image_names, routes, service_data
@@ -27,6 +28,7 @@ PINS_FILE = "compose.override.yaml"
 FIRST_PORT = 8000  # of the PORT_COUNT that replace routes
 PORT_COUNT = 1000
 LOOPBACK = "127.0.0.1"
+UNUSED = "unused"  # the directory for what no service mounts of the app's folder
 _OWN_LABELS = (naming.APP_LABEL, naming.DEFINITION_LABEL, service_data.IMAGE_LABEL)
 # What Compose reads, and the directories of an export.
 _RESERVED = {
@@ -41,7 +43,19 @@ _RESERVED = {
     "parent",
     "project",
     "volumes",
+    UNUSED,
 }
+# What a route may have if every client at home reaches all of its pages. Anything else counts as a restriction.
+_OPEN_ENTRY_KEYS = {"name", "port", "scheme", "tls", "public"}
+_HOST_RULE = r"\s*Host\([\w\s`\",.-]+\)\s*"
+_ENTRY_POINT = rf"\s*({'|'.join([*routes.ENTRY_POINTS, *routes.PUBLIC_ENTRY_POINTS])})\s*"
+_OPEN_LABEL = re.compile(
+    r"traefik\.(enable=true|(docker|swarm)\.network=.*"
+    rf"|http\.routers\.[^.]+\.(rule={_HOST_RULE}(\|\|{_HOST_RULE})*|entrypoints={_ENTRY_POINT}(,{_ENTRY_POINT})*)"
+    r"|http\.routers\.[^.]+\.(service|priority|tls|tls\.certresolver)=.*"
+    r"|http\.services\.[^.]+\.loadbalancer\.(server\.(port|scheme)|serverstransport|passhostheader)=.*)",
+    re.IGNORECASE,
+)
 _PINS_COMMENT = "# The exact images that the app ran. Delete this file to follow the tags again.\n"
 
 
@@ -254,16 +268,15 @@ class _Converter:
         addresses = {*self.surroundings.addresses, *self.version.renumbered, self.version.address} - {""}
         for port in service.get("ports", []):
             if port.get("host_ip") in addresses:
-                address = port.pop("host_ip")
-                self.result.notes.append(f"{name}: port {port['target']} is on all addresses, not only on {address}")
+                change = f"was only on {port['host_ip']}, and is now on {LOOPBACK}"
+                self.result.notes.append(f"{name}: port {port['target']} {change}; set its `host_ip` in {MAIN_FILE}")
+                port["host_ip"] = LOOPBACK
 
     def _publish_routes(self) -> None:
         """Without the ingress, only a published port reaches a page."""
-        own = self.record.routes
-        has_middleware = any(key.lower().endswith(".middlewares") for key in own.labels)
-        is_guarded = has_middleware or any(entry.get(routes.BASIC_AUTH) for entry in own.entries)
+        is_guarded = not _is_open(self.record.routes)
         if is_guarded:
-            self.result.notes.append(f"its routes may have had a login at the ingress, so new ports are on {LOOPBACK}")
+            self.result.notes.append(f"its routes may have had a login or a filter, so new ports are on {LOOPBACK}")
         for forward in self.version.forwards:
             self.result.notes.append(
                 f"{forward.service}: port {forward.port} is at {self._publish(forward, is_guarded)}"
@@ -294,6 +307,13 @@ class _Converter:
         taken = {str(port.get("published")) for service in services for port in service.get("ports", [])}
         first = FIRST_PORT + zlib.crc32(self.name.encode()) % PORT_COUNT
         return (str(number) for number in range(first, first + PORT_COUNT) if str(number) not in taken)
+
+
+def _is_open(own: AppRoutes) -> bool:
+    """Return whether all routes are known to admit every client at home."""
+    if not all(_OPEN_LABEL.fullmatch(f"{key}={value}") for key, value in own.labels.items()):
+        return False
+    return all(entry.keys() <= _OPEN_ENTRY_KEYS for entry in own.entries)
 
 
 def _address_of(port: Mapping[str, Any]) -> str:

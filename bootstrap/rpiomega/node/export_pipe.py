@@ -1,103 +1,124 @@
 """
-The two ends of `rpiomega export`, on the standard streams of a process. Each serves requests, one JSON line each.
+The end of `rpiomega export` that writes the folder, on the standard streams of a process.
 
-As a program, this module is the end that writes a folder of the workstation.
+Each request and each answer is a line of JSON. Between the two, rsync's protocol travels in frames, so that the app's
+node cannot add a request. One process serves the whole export, because sudo must not ask again while the app is down.
+
+As a program, this module writes a folder of the workstation.
 """
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import json
 import os
 import sys
-from collections.abc import Iterator
-from dataclasses import asdict, dataclass, field
-from typing import IO, Any
+from collections.abc import Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import asdict, dataclass, field, replace
+from typing import IO, Any, Optional
 
-from omega.apps.node.file_access import AppFile, MountAccess
-from omega.apps.node.images import flatten
-from omega.core import file_mirror, file_stream, schema
+from omega.apps.node.transfer import directory, rsync
+from omega.apps.node.transfer.rsync import CopyPass
+from omega.apps.node.transfer.tree import Checksum
+from omega.core import schema
 from rpiomega.node import file_pipe
-from rpiomega.node.export_folder import STAGING, ExportFolder
+from rpiomega.node.export_folder import ExportFolder, ExportLayout, ExportNotes
 
-
-@dataclass(frozen=True)
-class ReadRequest:
-    """
-    Asks the app's node for the stream of a mount's `source`, or of the build context of an `image`.
-
-    :param excluded: paths relative to the source
-    :param is_live: the app runs, and another request for this source will follow
-    """
-
-    source: str = ""
-    image: str = ""
-    excluded: list[str] = field(default_factory=list)
-    is_live: bool = False
+MAX_FRAME = (1 << 16) - 1  # bytes; two bytes before each frame have its length
 
 
 @dataclass(frozen=True)
 class WriteRequest:
-    """Precedes the stream for a `path` in the folder. Without one: the arguments of `ExportFolder.finish`."""
+    """
+    Asks for one of three things. A copy has a name, which takes the place of `CopyPass.staging`.
 
-    path: str = ""
-    mounted: list[str] = field(default_factory=list)
-    texts: list[list[str]] = field(default_factory=list)
+    :param copy_pass: run the receiver of this pass on the frames that follow
+    :param checksum_of: answer with the checksum of this copy, and of the content of its `changed` files
+    :param layout: finish the export
+    """
+
+    copy_pass: Optional[CopyPass] = None
+    checksum_of: str = ""
+    changed: list[str] = field(default_factory=list)
+    layout: Optional[ExportLayout] = None
+
+
+@dataclass(frozen=True)
+class WriteAnswer:
+    """The result of a `WriteRequest`, if it has one."""
+
+    checksum: Optional[Checksum] = None
+    notes: Optional[ExportNotes] = None
 
 
 def main(job: dict[str, Any]) -> int:
-    """Read the data of ``job["app"]``, or write ``job["folder"]``; return as `file_pipe.main`."""
-    if "app" in job:
-        return file_pipe.serve(functools.partial(_read, job["app"]))
-    return file_pipe.serve(functools.partial(_write, job["folder"]))
+    """Write ``job["folder"]``; return as `file_pipe.main`."""
+    return file_pipe.serve(functools.partial(_serve, ExportFolder(job["folder"])))
 
 
-def _requests(kind: type) -> Iterator[Any]:
-    for line in sys.stdin.buffer:
-        yield schema.decode(kind, json.loads(line), "request")
+def write_frames(stream: IO[bytes], chunks: Iterable[bytes]) -> None:
+    """Write chunks of at most MAX_FRAME bytes, and then the empty frame that ends them."""
+    for chunk in chunks:
+        stream.write(len(chunk).to_bytes(2, "big") + chunk)
+        stream.flush()
+    stream.write(bytes(2))
+    stream.flush()
 
 
-def _read(app: str, output: IO[bytes]) -> None:
-    sender = file_mirror.Sender()
-    _confirm_start(output)
-    for request in _requests(ReadRequest):
-        if request.image:
-            with flatten.build_context(request.image) as path, file_stream.open_entry(*os.path.split(path)) as entry:
-                output.writelines(file_stream.pack(entry))
-        else:
-            output.writelines(_pack(sender, MountAccess(AppFile(app, request.source)), request))
-        output.flush()
+def read_frames(stream: IO[bytes]) -> Iterator[bytes]:
+    """Yield the chunks of `write_frames`."""
+    while size := int.from_bytes(stream.read(2), "big"):
+        yield stream.read(size)
 
 
-def _pack(sender: file_mirror.Sender, access: MountAccess, request: ReadRequest) -> Iterator[bytes]:
-    excluded = {os.path.join(access.root, name) for name in request.excluded}
-
-    def is_excluded(path: str) -> bool:
-        return path in excluded or os.path.basename(path) == STAGING  # the folder may be in the app's own data
-
-    if request.is_live:
-        sender.begin_live_pass()
-    with access.open() as entry:
-        yield from sender.pack(entry, request.is_live, is_excluded)
+def feed(sink: IO[bytes], chunks: Iterator[bytes]) -> None:
+    """Write chunks to a pipe and close it. If its reader has ended, discard the rest."""
+    with contextlib.suppress(BrokenPipeError), sink:
+        for chunk in chunks:
+            sink.write(chunk)
+            sink.flush()
+    for _ in chunks:
+        pass
 
 
-def _write(path: str, output: IO[bytes]) -> None:
-    folder = ExportFolder(path)
+def _serve(folder: ExportFolder, output: IO[bytes]) -> None:
     with folder.opened():
-        _confirm_start(output)
-        for request in _requests(WriteRequest):
-            summary = file_stream.CopySummary()
-            if request.path:
-                summary = folder.receive(request.path, sys.stdin.buffer)
-            else:
-                folder.finish(request.mounted, dict(request.texts))
-            output.write(json.dumps(asdict(summary)).encode() + b"\n")
+        rsync.install_packages()
+        output.write(file_pipe.STARTED)
+        output.flush()
+        for line in sys.stdin.buffer:
+            request = schema.decode(WriteRequest, json.loads(line), "request")
+            output.write(json.dumps(asdict(_answer(folder, request, output))).encode() + b"\n")
             output.flush()
 
 
-def _confirm_start(output: IO[bytes]) -> None:
-    output.write(file_pipe.STARTED)
-    output.flush()
+def _answer(folder: ExportFolder, request: WriteRequest, output: IO[bytes]) -> WriteAnswer:
+    if request.copy_pass:
+        _receive(replace(request.copy_pass, staging=folder.directory_of(request.copy_pass.staging)), output)
+        return WriteAnswer()
+    if request.layout:
+        return WriteAnswer(notes=folder.finish(request.layout))
+    return WriteAnswer(directory.checksum_copy(folder.directory_of(request.checksum_of), request.changed))
+
+
+def _receive(copy: CopyPass, output: IO[bytes]) -> None:
+    source, to_rsync = os.pipe()
+    from_rsync, sink = os.pipe()
+    with ThreadPoolExecutor() as workers:
+        workers.submit(feed, os.fdopen(to_rsync, "wb"), read_frames(sys.stdin.buffer))
+        workers.submit(_forward, from_rsync, output)
+        try:
+            rsync.run(rsync.RECEIVE, copy, source, sink)
+        finally:
+            os.close(source)
+            os.close(sink)
+
+
+def _forward(descriptor: int, output: IO[bytes]) -> None:
+    with open(descriptor, "rb", buffering=0) as pipe:
+        write_frames(output, iter(functools.partial(pipe.read, MAX_FRAME), b""))
 
 
 if __name__ == "__main__":

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+from dataclasses import replace
 from typing import Any
 
 from omega.apps.node.transfer import rsync
@@ -11,6 +12,7 @@ from omega.core import schema
 from omega.core.errors import Failure
 
 STARTED = b"rsync\n"  # the last line before rsync's protocol
+SEND_IMAGE = "send-image"  # a role: send the build context of the image that `CopyPass.path` names
 
 
 def main(job: dict[str, Any]) -> int:
@@ -21,8 +23,18 @@ def main(job: dict[str, Any]) -> int:
     copy = schema.decode(rsync.CopyPass, job["pass"], "pass")
     os.write(sys.stdout.fileno(), STARTED)
     try:
-        rsync.run(job["pipe"], copy, os.dup(sys.stdin.fileno()), os.dup(sys.stdout.fileno()))
+        _run(job["pipe"], copy, os.dup(sys.stdin.fileno()), os.dup(sys.stdout.fileno()))
     except (Failure, OSError) as error:
         print(error, file=sys.stderr)
         return 1
     return 0
+
+
+def _run(role: str, copy: rsync.CopyPass, source: int, sink: int) -> None:
+    if role != SEND_IMAGE:
+        rsync.run(role, copy, source, sink)
+        return
+    from omega.apps.node.images import flatten  # imports are slow on a board
+
+    with flatten.build_context(copy.path) as context:
+        rsync.run(rsync.SEND, replace(copy, path=context), source, sink)

@@ -1,46 +1,29 @@
-"""Relays an app's data from its node to the folder of an export (`rpiomega.node.export_pipe`). Raises NodeError."""
+"""Connects rsync on an app's node to the folder of an export (`rpiomega.node.export_pipe`). Raises NodeError."""
 
 from __future__ import annotations
 
 import contextlib
 import json
+import math
 import subprocess
-from collections.abc import Iterable, Iterator
+import threading
 from dataclasses import asdict
 from typing import cast
 
-from omega.core import file_mirror
-from omega.core.file_stream import CopyError, CopySummary
-from rpiomega.errors import about_node
-from rpiomega.node.export_pipe import ReadRequest, WriteRequest
-from rpiomega.remote import agent, boundary
+from omega.apps.node.transfer.rsync import CopyPass
+from omega.apps.node.transfer.tree import Checksum
+from omega.core.errors import Failure
+from rpiomega.errors import NodeError, about_node
+from rpiomega.node import export_pipe
+from rpiomega.node.export_folder import ExportLayout, ExportNotes
+from rpiomega.node.export_pipe import WriteAnswer, WriteRequest
+from rpiomega.remote import agent, relay
 from rpiomega.remote.file_transfer import MAX_SUMMARY, Transfer, decode_answer
+from rpiomega.remote.relay import Peer
 from rpiomega.remote.ssh import Remote
 
 CLEAN_UP_TIMEOUT = 60  # seconds for the writer to delete an incomplete export
-
-
-class Reader:
-    """The process on an app's node. Call `close`."""
-
-    def __init__(self, remote: Remote, app: str) -> None:
-        self._name = remote.name
-        with about_node(self._name):
-            self._transfer = Transfer(agent.pipe(remote, {"export": {"app": app}}), remote)
-            self._transfer.wait_until_started()
-
-    def read(self, request: ReadRequest) -> Iterator[bytes]:
-        """Yield the validated stream of one file or tree."""
-        with about_node(self._name):
-            _send(self._transfer, request, ())
-            try:
-                yield from file_mirror.validated(self._transfer.from_node)
-            except CopyError as error:
-                raise boundary.invalid(error.message) from None
-
-    def close(self) -> None:
-        """End the process."""
-        self._transfer.close()
+COPY_HINT = "run the command again; the folder needs a file system with owners, ACLs and extended attributes, like ext4"
 
 
 class Writer:
@@ -49,7 +32,7 @@ class Writer:
     def __init__(self, process: subprocess.Popen[bytes], remote: Remote | None = None) -> None:
         self._process = process
         self._name = remote.name if remote else ""
-        self._transfer = Transfer(process, remote)
+        self._transfer = Transfer(process, remote, timeout=math.inf)  # rsync is silent while it reads a large library
         with about_node(self._name):
             self._transfer.wait_until_started()
 
@@ -58,11 +41,35 @@ class Writer:
         """Return the writer of a folder on an SSH host."""
         return cls(agent.pipe(remote, {"export": {"folder": folder}}), remote)
 
-    def write(self, request: WriteRequest, stream: Iterable[bytes] = ()) -> CopySummary:
-        """Send a request with its stream, and return what the folder has at that path."""
-        _send(self._transfer, request, stream)
-        with about_node(self._name):
-            return cast(CopySummary, decode_answer(CopySummary, self._transfer.from_node.readline(MAX_SUMMARY)))
+    def receive(self, sender: Peer, copy_pass: CopyPass) -> None:
+        """Run a pass to its end, and close its sender."""
+        forwarder = threading.Thread(target=self._forward, args=(sender,), daemon=True)
+        with contextlib.closing(sender), about_node(self._name):
+            sender.wait_until_started()
+            self._send(WriteRequest(copy_pass))
+            forwarder.start()
+            export_pipe.feed(sender.input, export_pipe.read_frames(self._transfer.from_node))
+            sender_error = sender.error(relay.EXIT_TIMEOUT)
+        forwarder.join()
+        try:
+            self._read_answer()
+        except Failure as error:  # either end may be the cause
+            causes = [error.message, *self._transfer.other_errors()[:1]]
+            if sender_error:
+                causes.append(f"{sender_error.subject}: {sender_error.message}")
+            raise NodeError("; ".join(causes), error.hint or COPY_HINT, subject=self._name) from None
+        if sender_error:
+            raise sender_error
+
+    def checksum(self, copy: str, changed: list[str]) -> Checksum:
+        """Return `omega.apps.node.transfer.directory.checksum_copy` of the copy with this name."""
+        self._send(WriteRequest(checksum_of=copy, changed=changed))
+        return cast(Checksum, self._read_answer().checksum)
+
+    def finish(self, layout: ExportLayout) -> ExportNotes:
+        """Turn the copies into the project."""
+        self._send(WriteRequest(layout=layout))
+        return self._read_answer().notes or ExportNotes()
 
     def close(self) -> None:
         """End the process, which deletes an export that is not finished."""
@@ -73,10 +80,15 @@ class Writer:
         with contextlib.suppress(PermissionError):  # sudo cannot be killed, but ends by itself
             self._transfer.close()
 
+    def _send(self, request: WriteRequest) -> None:
+        with contextlib.suppress(BrokenPipeError):  # the answer has the cause
+            self._transfer.to_node.write(json.dumps(asdict(request)).encode() + b"\n")
+            self._transfer.to_node.flush()
 
-def _send(transfer: Transfer, request: ReadRequest | WriteRequest, stream: Iterable[bytes]) -> None:
-    with contextlib.suppress(BrokenPipeError):  # the answer has the cause
-        transfer.to_node.write(json.dumps(asdict(request)).encode() + b"\n")
-        transfer.to_node.writelines(stream)
-        transfer.to_node.flush()
-    transfer.reset_timeout()
+    def _forward(self, sender: Peer) -> None:
+        with contextlib.suppress(OSError, ValueError):  # the writer has ended, or was closed
+            export_pipe.write_frames(self._transfer.to_node, sender.chunks(export_pipe.MAX_FRAME))
+
+    def _read_answer(self) -> WriteAnswer:
+        with about_node(self._name):
+            return cast(WriteAnswer, decode_answer(WriteAnswer, self._transfer.from_node.readline(MAX_SUMMARY)))

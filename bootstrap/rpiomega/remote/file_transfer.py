@@ -56,12 +56,15 @@ class Transfer:
     """The process of a job. If it fails, reading `from_node` raises its error in place of the end of the file.
 
     :param remote: None for a process that sudo runs on the workstation
+    :param timeout: seconds for which the process may be silent
     """
 
-    def __init__(self, process: subprocess.Popen[bytes], remote: Remote | None) -> None:
+    def __init__(
+        self, process: subprocess.Popen[bytes], remote: Remote | None, timeout: float = SILENCE_TIMEOUT
+    ) -> None:
         self._remote = remote
         self._process = process
-        self._output = boundary.Output(process, remote.at if remote else "sudo", SILENCE_TIMEOUT, sys.maxsize)
+        self._output = boundary.Output(process, remote.at if remote else "sudo", timeout, sys.maxsize)
         self.to_node = cast(IO[bytes], self._process.stdin)
         self.from_node = file_stream.as_file(self._chunks())
 
@@ -70,9 +73,9 @@ class Transfer:
         if self.from_node.readline(len(STARTED)) != STARTED:
             raise boundary.invalid("the copy did not start")
 
-    def reset_timeout(self) -> None:
-        """Start the timeout again, after a time in which the process had no reason to answer."""
-        self._output.reset_timeout()
+    def other_errors(self) -> list[str]:
+        """Return the lines of standard error that the programs of a failed process have printed."""
+        return [line for line in self._output.stderr.decode(errors="replace").splitlines() if not line.startswith("{")]
 
     def close(self) -> None:
         """End the process."""

@@ -6,6 +6,7 @@ import contextlib
 import io
 import subprocess
 import threading
+from collections.abc import Iterator
 from dataclasses import asdict
 from typing import cast
 
@@ -31,7 +32,7 @@ class Peer:
         self._node = node
         self._errors = b""
         self._process = agent.pipe(remote, {"pipe": role, "pass": asdict(copy)})
-        self._stdin = cast(io.BufferedWriter, self._process.stdin)
+        self.input = cast(io.BufferedWriter, self._process.stdin)
         self._stdout = cast(io.BufferedReader, self._process.stdout)
         self._error_reader = threading.Thread(target=self._read_errors, daemon=True)
         self._error_reader.start()
@@ -41,13 +42,19 @@ class Peer:
         if self._stdout.readline(len(STARTED)) != STARTED:
             raise self.error(EXIT_TIMEOUT) or NodeError("rsync did not start", RETRY_HINT, subject=self._node)
 
+    def chunks(self, size: int = CHUNK) -> Iterator[bytes]:
+        """Yield this process's output as it arrives, in chunks of at most `size` bytes."""
+        with self._stdout:
+            while data := self._stdout.read1(size):
+                self.sent += len(data)
+                yield data
+
     def forward(self, other: Peer) -> None:
         """Copy this process's output to the input of `other`, and close that input when either has exited."""
-        with contextlib.suppress(OSError, ValueError), other._stdin:
-            while data := self._stdout.read1(CHUNK):
-                other._stdin.write(data)
-                other._stdin.flush()
-                self.sent += len(data)
+        with contextlib.suppress(OSError, ValueError), other.input:
+            for data in self.chunks():
+                other.input.write(data)
+                other.input.flush()
         self._stdout.close()
 
     def error(self, timeout: float | None) -> NodeError | None:

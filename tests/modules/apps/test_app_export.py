@@ -6,8 +6,8 @@ import tiny_image
 from app_project import Project
 
 from omega.core import layout
-from rpiomega.actions import export
 from rpiomega.errors import NodeError
+from rpiomega.remote.export_transfer import Writer
 
 pytestmark = pytest.mark.long
 
@@ -38,6 +38,7 @@ def app(site):
         app.deploy("--node=pi1", "--yes")
         app.run("echo written > /db/table; echo one > /anonymous/file; echo two > /declared/file")
         app.host.run(f"cd {app.data}/project; chown -R 999:998 db; chmod 2750 db; ln -s /etc/passwd db/link")
+        app.host.run(f"cd {app.data}/volumes; mkdir inactive; echo dump > inactive/file")
         yield app
 
 
@@ -52,15 +53,11 @@ def assert_has_the_data(host, container):
 
 
 def test_a_failed_export_leaves_nothing_and_the_app_runs(site, app, tmp_path, monkeypatch):
-    copy_trees = export._copy_trees
+    def fail_when_stopped(*_):
+        assert app.containers() == []
+        raise NodeError("the connection is lost")
 
-    def fail_when_stopped(*arguments, is_live):
-        copy_trees(*arguments, is_live=is_live)
-        if not is_live:
-            assert app.containers() == []
-            raise NodeError("the connection is lost")
-
-    monkeypatch.setattr(export, "_copy_trees", fail_when_stopped)
+    monkeypatch.setattr(Writer, "finish", fail_when_stopped)
     app.command("export", str(tmp_path), "--leave-stopped", code=1)
     assert list(tmp_path.iterdir()) == []
     assert len(app.containers()) == 2
@@ -84,6 +81,7 @@ def test_plain_compose_runs_an_export_with_every_write(site, app):
     assert app.containers() == []
     assert plain.run("cat /root/out/shop/host/srv/state/rows") == app.host.run("cat /srv/state/rows")
     assert plain.run("cd /root/out/shop; stat -c '%u:%g %a' db; readlink db/link") == "999:998 2750\n/etc/passwd"
+    assert plain.run("cat /root/out/shop/unused/volumes/inactive/file") == "dump"
     text = plain.run("cat /root/out/shop/compose*.yaml")
     print(text)
     assert "rpiomega" not in text and layout.APP_DATA not in text

@@ -1,5 +1,6 @@
 """The decisions of `export`: what is copied where, how the app is reached, and that it starts again."""
 
+import contextlib
 from dataclasses import replace
 from types import SimpleNamespace
 
@@ -9,16 +10,19 @@ import yaml
 from omega.apps import naming
 from omega.apps.node import control
 from omega.apps.records.record_store import AppRecord, AppRoutes
+from omega.apps.state import AppState
 from omega.apps.trees import Tree
 from omega.apps.version import Forward
 from rpiomega.actions import export
 from rpiomega.apps import app, compose, plain_project
 from rpiomega.apps.plain_project import Surroundings
-from rpiomega.errors import NodeError, Stopped
+from rpiomega.errors import NodeError, Refused, Stopped
 from rpiomega.remote.session import Session
 
 FOLDER = naming.folder_of("shop")
 IMAGE = "nginx:1@sha256:" + "1" * 64
+ROUTER = "traefik.http.routers.a"
+RULE = f"{ROUTER}.rule"
 
 
 def bind(source, **settings):
@@ -63,7 +67,7 @@ def test_all_data_is_in_the_folder_whatever_docker_calls_it(record, tmp_path):
     assert "rpiomega" not in str(document).replace(str(tmp_path), "")
 
 
-@pytest.mark.parametrize("name", ["", "volumes", "compose.yaml", ".env"])
+@pytest.mark.parametrize("name", ["", "volumes", "unused", "compose.yaml", ".env"])
 def test_the_apps_files_cannot_take_the_place_of_the_exports(record, tmp_path, name):
     project, _ = convert(record(bind(tmp_path / name)))
     assert list(project.trees) == [f"project/{name}".rstrip("/")]
@@ -81,16 +85,21 @@ def test_a_built_image_is_copied_and_a_pulled_one_is_pinned(record):
     ("routes", "address"),
     [
         (AppRoutes(), None),
+        (AppRoutes({RULE: "Host(`a.local`) || Host(`b.local`)", f"{ROUTER}.entrypoints": "websecure"}), None),
+        (AppRoutes({RULE: "Host(`a.local`) && ClientIP(`192.168.1.5`)"}), "127.0.0.1"),
+        (AppRoutes({RULE: "Host(`a.local`) && PathPrefix(`/public`)"}), "127.0.0.1"),
+        (AppRoutes({f"{ROUTER}.tls.options": "client-certificates@file"}), "127.0.0.1"),
+        (AppRoutes({f"{ROUTER}.entrypoints": "vpn"}), "127.0.0.1"),
         (AppRoutes({"traefik.http.routers.a.middlewares": "b"}), "127.0.0.1"),
         (AppRoutes(entries=[{"name": "shop", "port": 10000, "basic_auth": "anna:hash"}]), "127.0.0.1"),
     ],
 )
-def test_a_route_becomes_a_port_that_keeps_a_login_private(record, routes, address):
+def test_a_route_becomes_a_port_that_is_on_loopback_unless_the_route_was_open(record, routes, address):
     routed = record(ports=[{"target": 22, "published": "22", "host_ip": "192.168.1.11"}])
     routed = replace(routed, version=replace(routed.version, forwards=[Forward("web", 80)]), routes=routes)
     project, document = convert(routed, addresses=["192.168.1.11"])
     ports = document["services"]["web"]["ports"]
-    assert [(port["target"], port.get("host_ip")) for port in ports] == [(22, None), (80, address)]
+    assert [(port["target"], port.get("host_ip")) for port in ports] == [(22, "127.0.0.1"), (80, address)]
     assert any(ports[1]["published"] in note for note in project.notes)
     assert compose.converted_problems(project.texts()["compose.yaml"]) == []
 
@@ -111,6 +120,18 @@ def test_own_data_comes_along_whatever_its_size(record, mode, left):
     sizes = {"/srv/db": 10**12, "/srv/films": 10**12, "/srv/settings": 100}
     deployed = SimpleNamespace(record=record(*mounts), node="a", cluster=SimpleNamespace(query=lambda *_: sizes))
     assert export._paths_left(deployed, [], mode).keys() == left
+
+
+@pytest.mark.parametrize("change", [{"phase": "swapping"}, {"version": "another"}, None])
+def test_the_data_of_an_unfinished_restore_or_update_is_not_exported(record, monkeypatch, tmp_path, change):
+    deployed = record()
+    state = change and AppState(**{"version": deployed.version.id, **change})
+    found = SimpleNamespace(record=deployed, node="a", cluster=SimpleNamespace(query=lambda *_: state))
+    monkeypatch.setattr(export.DeployedApp, "locked", lambda *_: contextlib.nullcontext(found))
+    with pytest.raises(Refused) as refusal:
+        export.export(Session(), export.ExportRequest("shop", export.Destination(str(tmp_path / "out"))))
+    assert refusal.value.kind == "unsettled"
+    assert not (tmp_path / "out").exists()
 
 
 def stop_and_fail(record, error, start_error=None):

@@ -45,14 +45,14 @@ def read_state(path: str) -> DirectoryState:
     return DirectoryState(path, free, has_data=Tree(path).has_files(), size=size, mount_points=mounts.inside(path))
 
 
-def list_changes(path: str, since: Optional[int], final: bool) -> tree.Changes:
+def list_changes(path: str, since: Optional[int], final: bool, excluded: Optional[list[str]] = None) -> tree.Changes:
     """Return `tree.changes` of a directory. `final`: the app is stopped."""
-    return tree.changes(os.path.realpath(path), since, sync=not final)
+    return tree.changes(os.path.realpath(path), since, sync=not final, excluded=set(excluded or ()))
 
 
-def checksum_original(path: str, changed: list[str]) -> tree.Checksum:
+def checksum_original(path: str, changed: list[str], excluded: Optional[list[str]] = None) -> tree.Checksum:
     """Return `tree.checksum` of a directory."""
-    return tree.checksum(os.path.realpath(path), set(changed))
+    return tree.checksum(os.path.realpath(path), set(changed), set(excluded or ()))
 
 
 def checksum_copy(staging: str, changed: list[str]) -> tree.Checksum:

@@ -9,9 +9,10 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import shutil
 import subprocess
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Optional
 
 from omega.apps.node.transfer import tree
@@ -53,6 +54,7 @@ class CopyPass:
     :param changed: the IDs of the files that are compared by content, whatever their size and mtime; None: all
     :param verify: compare the checksums of all files, read from the target's disk, and copy those that differ
     :param final: the services are stopped, so no file may change
+    :param excluded: paths relative to `path` that are not copied
     """
 
     path: str
@@ -60,6 +62,7 @@ class CopyPass:
     changed: Optional[list[str]] = None
     verify: bool = False
     final: bool = False
+    excluded: list[str] = field(default_factory=list)
 
     @property
     def options(self) -> list[str]:
@@ -74,7 +77,7 @@ def install_packages() -> None:
     missing = [package for command, package in PACKAGES.items() if not shutil.which(command)]
     if not missing:
         return
-    if not shutil.which("apt-get"):  # the old host of an import
+    if not shutil.which("apt-get"):  # the old host of an import, or the destination of an export
         raise Failure(f"it lacks {' and '.join(missing)}", "install them there")
     result = apt.get("install", *missing)
     if result.returncode:  # the package lists may be months old
@@ -113,7 +116,8 @@ def receive(directory: str, copy: CopyPass, source: int, sink: int) -> int:
     if copy.verify:
         tree.drop_cache(directory)
     shell = REMOTE_SHELL.format(input=source, output=sink)
-    rsync = ["rsync", *copy.options, *RECEIVER_OPTIONS, "--blocking-io", "--rsh", shell, f"source:{DATA}", DATA]
+    options = [*copy.options, *RECEIVER_OPTIONS, *map(_exclude_option, copy.excluded)]
+    rsync = ["rsync", *options, "--blocking-io", "--rsh", shell, f"source:{DATA}", DATA]
     with subprocess.Popen(
         [*sandbox(directory, writable=True), *rsync],
         stdin=subprocess.DEVNULL,
@@ -150,6 +154,13 @@ def sandbox(directory: str, writable: bool, source: str = "") -> list[str]:
         command += ["--ro-bind", source, SOURCE]
     target = DATA + SINGLE_FILE if os.path.isfile(directory) else DATA
     return [*command, "--bind" if writable else "--ro-bind", directory, target, "--remount-ro", "/", "--"]
+
+
+def _exclude_option(path: str) -> str:
+    """A backslash is an escape only in a pattern that has a wildcard (rsync(1), PATTERN MATCHING RULES)."""
+    if re.search(r"[*?[]", path):
+        path = re.sub(r"([*?[\\])", r"\\\1", path)
+    return f"--exclude=/{path}"
 
 
 def _is_nearly_full(directory: str) -> bool:

@@ -38,8 +38,12 @@ class Checksum:
     digest: str
 
 
-def walk(root: str) -> Iterator[tuple[str, os.stat_result]]:
-    """Yield (relative path, lstat) of a tree, each directory before its contents. `root` comes first, as "."."""
+def walk(root: str, excluded: Collection[str] = ()) -> Iterator[tuple[str, os.stat_result]]:
+    """
+    Yield (relative path, lstat) of a tree, each directory before its contents. `root` comes first, as ".".
+
+    :param excluded: relative paths that are left out, with their contents
+    """
     yield ".", os.lstat(root)
     folders = [""]
     while folders:
@@ -50,6 +54,8 @@ def walk(root: str) -> Iterator[tuple[str, os.stat_result]]:
             continue
         for name in names:
             path = os.path.join(folder, name)
+            if path in excluded:
+                continue
             try:
                 status = os.lstat(os.path.join(root, path))
             except FileNotFoundError:
@@ -64,7 +70,7 @@ def file_id(path: str) -> str:
     return hashlib.sha256(os.fsencode(path)).hexdigest()[:16]
 
 
-def changes(root: str, since: int | None, sync: bool) -> Changes:
+def changes(root: str, since: int | None, sync: bool, excluded: Collection[str] = ()) -> Changes:
     """
     Return the regular files whose ctime is not older than `since`; none if `since` is None.
 
@@ -78,10 +84,10 @@ def changes(root: str, since: int | None, sync: bool) -> Changes:
     if sync:
         os.sync()
     changed = []
-    for path, status in walk(root):
+    for path, status in walk(root, excluded):
         if stat.S_ISCHR(status.st_mode) or stat.S_ISBLK(status.st_mode):
             raise Failure(f"{root} contains the device file {path!a}", "delete that file")
-        if any(name.startswith("trusted.") for name in _attribute_names(os.path.join(root, path))):
+        if any(name.startswith("trusted.") for name in attribute_names(os.path.join(root, path))):
             raise Failure(f"{path!a} in {root} has an extended attribute `trusted.*`", "remove it with setfattr")
         if since is not None and stat.S_ISREG(status.st_mode) and status.st_ctime_ns >= since:
             changed.append(file_id(path))
@@ -109,16 +115,16 @@ def drop_cache(root: str, only: Collection[str] | None = None) -> None:
                 os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
-def checksum(root: str, changed: Collection[str]) -> Checksum:
+def checksum(root: str, changed: Collection[str], excluded: Collection[str] = ()) -> Checksum:
     """Return a checksum of the metadata of all entries, and of the content of the files with the IDs `changed`."""
     digest = hashlib.sha256()
     files = 0
     size = 0
     inodes: dict[int, str] = {}  # the first name of each hard-linked file
-    for path, status in walk(root):
+    for path, status in walk(root, excluded):
         full_path = os.path.join(root, path)
         entry: list[object] = [path, status.st_mode, status.st_uid, status.st_gid, status.st_mtime_ns]
-        entry += [(name, os.getxattr(full_path, name, follow_symlinks=False)) for name in _attribute_names(full_path)]
+        entry += [(name, os.getxattr(full_path, name, follow_symlinks=False)) for name in attribute_names(full_path)]
         if stat.S_ISLNK(status.st_mode):
             entry.append(os.readlink(full_path))
         if stat.S_ISREG(status.st_mode):
@@ -133,7 +139,7 @@ def checksum(root: str, changed: Collection[str]) -> Checksum:
     return Checksum(files, size, digest.hexdigest())
 
 
-def _attribute_names(path: str) -> list[str]:
+def attribute_names(path: str) -> list[str]:
     """Return the names of a file's extended attributes, which include its ACLs."""
     try:
         return sorted(os.listxattr(path, follow_symlinks=False))

@@ -1,0 +1,44 @@
+"""Finds the files that `rpiomega export` copies, on the app's node."""
+
+from __future__ import annotations
+
+import os
+import stat
+from dataclasses import dataclass, field
+
+from omega.apps.node.file_access import AppFile, MountAccess
+from omega.apps.node.transfer import tree
+
+STAGING = ".incomplete-export"  # in the folder of an export; it has all files until the last one has arrived
+
+
+@dataclass(frozen=True)
+class ExportSource:
+    """
+    A file or directory to copy. The lists have relative paths.
+
+    :param devices: the device files in it, which no copy gets
+    :param exports: the STAGING directories in it, since an export may go into the app's own data
+    """
+
+    is_file: bool = False
+    devices: list[str] = field(default_factory=list)
+    exports: list[str] = field(default_factory=list)
+
+
+def locate(app: str, sources: list[str]) -> dict[str, str]:
+    """Return {a path or an external volume of an app: its real path}. Raise Failure unless the node has its data."""
+    return {source: MountAccess(AppFile(app, source)).root for source in sources}
+
+
+def survey(real: str, excluded: list[str]) -> ExportSource:
+    """Return what a path of `locate` has, apart from the relative paths `excluded`."""
+    if not os.path.isdir(real):
+        return ExportSource(is_file=True)
+    source = ExportSource()
+    for path, status in tree.walk(real, excluded):
+        if stat.S_ISCHR(status.st_mode) or stat.S_ISBLK(status.st_mode):
+            source.devices.append(path)
+        elif os.path.basename(path) == STAGING:
+            source.exports.append(path)
+    return source

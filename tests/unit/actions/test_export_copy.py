@@ -1,0 +1,154 @@
+"""The files of an export, with the real rsync and the real writer. Local processes stand in for SSH."""
+
+import json
+import os
+import stat
+import struct
+import subprocess
+import sys
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from omega.apps import naming
+from omega.apps.node import runtime
+from omega.apps.node.transfer import export
+from omega.apps.trees import Tree
+from omega.core.errors import Failure, Refused
+from rpiomega.actions.export_copy import ExportCopy, Route
+from rpiomega.apps import local_root
+from rpiomega.apps.plain_project import PlainProject
+from rpiomega.node import export_pipe
+from rpiomega.node.export_folder import ExportFolder
+from rpiomega.remote import agent
+from rpiomega.remote.export_transfer import Writer
+from rpiomega.remote.relay import Peer
+
+pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root, as on a board")
+FOLDER = naming.folder_of("shop")
+# acl(5) as the kernel has it: version 2, then (tag, rights, ID) of owner, user 999, group, mask, others.
+RIGHTS = [(1, 6, -1), (2, 6, 999), (4, 4, -1), (16, 6, -1), (32, 0, -1)]
+ACL = struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *entry) for entry in RIGHTS)
+SENDER = "import json, sys; from rpiomega.node import pipe; sys.exit(pipe.main(json.loads(sys.argv[1])))"
+
+
+def start(*command):
+    return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+
+
+def write(root, *names):
+    for name in names:
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_text(name)
+
+
+def contents(root):
+    return {str(path.relative_to(root)): path.read_text() for path in root.rglob("*") if path.is_file()}
+
+
+@pytest.fixture
+def run(tmp_path, monkeypatch):
+    """run(trees) exports the app whose folder is tmp_path/app, and returns the notes."""
+    monkeypatch.setattr(agent, "pipe", lambda _, job: start(sys.executable, "-c", SENDER, json.dumps(job)))
+    remote = SimpleNamespace(pool=SimpleNamespace(stop=SimpleNamespace(is_set=bool)), ended=id)
+    (tmp_path / "app").mkdir()
+
+    def call(_node, function, *arguments):
+        if function is export.locate:
+            return {path: path.replace(FOLDER, str(tmp_path / "app")) for path in arguments[1]}
+        return function(*arguments)
+
+    def run(trees, meanwhile=None, out=tmp_path / "out", mounted=()):
+        project = PlainProject({"name": "shop"}, trees=trees, mounted=[*trees, *mounted])
+        writer = Writer(start(*local_root.command(export_pipe.__name__), str(out)))
+        try:
+            route = Route("pi", lambda role, copy_pass: Peer(remote, "pi", role, copy_pass), writer)
+            copy = ExportCopy(SimpleNamespace(call=call, query=call, say=print), "shop", project, route)
+            copy.prepare()
+            if meanwhile:
+                copy.copy_live()
+                meanwhile()
+            return copy.finish()
+        finally:
+            writer.close()
+
+    return run
+
+
+def test_the_whole_folder_arrives_as_it_is(tmp_path, run):
+    app, out = tmp_path / "app", tmp_path / "out"
+    write(app, "project/db/table", "project/db/program", "volumes/html/gone", "volumes/inactive/dump")
+    write(app, runtime.STATE_FILE, "compose.override.yml")
+    table = app / "project/db/table"
+    os.link(table, app / "volumes/html/link")
+    os.chown(table, 999, 998)
+    os.setxattr(table, "user.tag", b"red")
+    os.setxattr(table, "system.posix_acl_access", ACL)
+    (app / "project/db/program").chmod(0o6755)
+    with (app / "project/db/sparse").open("wb") as file:
+        file.truncate(20 << 20)
+
+    def change():
+        before = table.stat()
+        table.write_text("x" * before.st_size)
+        os.utime(table, ns=(before.st_atime_ns, before.st_mtime_ns))
+        (app / "volumes/html/gone").unlink()
+
+    notes = run({"db": Tree(f"{FOLDER}/project/db"), "volumes/html": Tree(f"{FOLDER}/volumes/html")}, change)
+    copy = out / "db/table"
+    assert copy.read_text() == table.read_text()
+    assert copy.samefile(out / "volumes/html/link")
+    assert (copy.stat().st_uid, copy.stat().st_gid, copy.stat().st_mode) == (999, 998, table.stat().st_mode)
+    assert (os.getxattr(copy, "user.tag"), os.getxattr(copy, "system.posix_acl_access")) == (b"red", ACL)
+    assert (out / "db/sparse").stat().st_blocks < 100
+    assert stat.S_IMODE((out / "db/program").stat().st_mode) == 0o755
+    assert os.listdir(out / "volumes/html") == ["link"]
+    assert sorted(os.listdir(out)) == ["compose.yaml", "db", "unused", "volumes"]
+    assert contents(out / "unused").keys() == {"volumes/inactive/dump", "compose.override.yml"}
+    named = ["./unused/compose.override.yml", "./unused/volumes/inactive", "./db/program"]
+    assert [note.split()[0] for note in notes] == named
+
+
+def test_a_host_path_comes_without_its_library_its_devices_and_the_export_itself(tmp_path, run):
+    host = tmp_path / "srv"
+    write(host, "data/file", "data/films [4k]/film", "data/films 4/kept", "single")
+    os.mknod(host / "data/null", stat.S_IFCHR, os.makedev(1, 3))
+    trees = {"host/data": Tree(str(host / "data"), ["films [4k]"]), "host/single": Tree(str(host / "single"))}
+    notes = run(trees, out=host / "data/out")
+    assert contents(host / "data/out/host").keys() == {"data/file", "data/films 4/kept", "single"}
+    assert len(notes) == 1 and str(host / "data/null") in notes[0]
+
+
+@pytest.mark.parametrize(
+    ("link", "source", "mounted"),
+    [("project", "project/db", []), ("project/db", "project/db", []), ("project/db/inner", "project/db", ["db/inner"])],
+)
+def test_a_link_of_the_node_never_becomes_a_mount(tmp_path, run, link, source, mounted):
+    write(tmp_path / "outside", "db/file")
+    path = Path(tmp_path, "app", link)
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.symlink_to(tmp_path / "outside")
+    with pytest.raises(Failure) as failure:
+        run({"db": Tree(f"{FOLDER}/{source}")}, mounted=mounted)
+    assert failure.value.kind == "wrong_type"
+    assert contents(tmp_path / "outside") == {"db/file": "db/file"}
+    assert os.listdir(tmp_path / "out") == []
+
+
+def test_a_failed_pass_names_the_cause_and_leaves_nothing(tmp_path, run):
+    with pytest.raises(Failure, match="missing"):
+        run({"host/missing": Tree(str(tmp_path / "missing"))})
+    assert os.listdir(tmp_path / "out") == []
+
+
+def test_only_the_remains_of_a_killed_export_are_replaced(tmp_path):
+    write(tmp_path, f"{export.STAGING}/old")
+    with ExportFolder(str(tmp_path)).opened():
+        assert contents(tmp_path) == {}
+        with pytest.raises(Refused), ExportFolder(str(tmp_path)).opened():
+            pass
+    write(tmp_path, "mine")
+    with pytest.raises(Refused), ExportFolder(str(tmp_path)).opened():
+        pass
+    assert contents(tmp_path) == {"mine": "mine"}
