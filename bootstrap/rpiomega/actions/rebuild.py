@@ -15,13 +15,17 @@ from typing import Annotated, Any
 from omega.apps import naming
 from omega.apps.node import placement
 from omega.apps.node.placement import Placement
-from omega.apps.records import record_store
-from omega.core import layout, quorum
+from omega.apps.records import in_progress
+from omega.core import quorum
 from omega.core.schema import Keys
+from omega.plans.base import Plan, Question
+from omega.plans.facts import read_app_record
+from omega.plans.gate import Admission
 from omega.swarm.clock import TOLERANCE
-from rpiomega.actions import rebuild_plan, states
+from rpiomega.actions import rebuild_apps, rebuild_plan, states
 from rpiomega.actions.apply import Apply
 from rpiomega.actions.deploy import records
+from rpiomega.actions.deploy.cluster import SshCluster
 from rpiomega.actions.rebuild_plan import RebuildPlan, Survey
 from rpiomega.actions.recovery import Recovery
 from rpiomega.actions.run_lock import run_lock
@@ -42,14 +46,16 @@ DEPLOYMENT_STATE = "swarm.stack.{}"  # the ID in salt/swarm/init.sls
 SaltJob = Annotated[dict[str, Any], Keys({"jid": str})]
 
 
-def rebuild(session: Session, choices: Mapping[str, str], without: Collection[str]) -> Rebuild | None:
+def rebuild(
+    session: Session, choices: Mapping[str, str], without: Collection[str], allow: Collection[str] = ()
+) -> Rebuild | None:
     """Rebuild the cluster after a confirmation. The arguments are those of `Rebuild`.
 
     :return: the finished run; None after a dry run, or if the user declined
     :raises Failure: see `Rebuild.check` and `rpiomega.actions.apply.apply`
     """
     session.print_steps = False
-    run = Rebuild(session, choices, without)
+    run = Rebuild(session, choices, without, allow)
     check_site, send, _highstate = Apply(session, run.names).phases()
     phases = [
         Phase("Find the apps' data", run.check, read_only=True),
@@ -68,11 +74,18 @@ class Rebuild:
 
     :param choices: {app: the node with its current data}, where `check` cannot tell
     :param without: the nodes that are off or lost
+    :param allow: the permissions that the version of a chosen copy may get back, or "all"
     :ivar results: node -> the result of its highstate, which may contain failures
     :raises BadInput: too many nodes are left out
     """
 
-    def __init__(self, session: Session, choices: Mapping[str, str] | None = None, without: Collection[str] = ()):
+    def __init__(
+        self,
+        session: Session,
+        choices: Mapping[str, str] | None = None,
+        without: Collection[str] = (),
+        allow: Collection[str] = (),
+    ):
         require_majority(session.site, without)
         self.session = session
         self.choices = choices or {}
@@ -84,13 +97,15 @@ class Rebuild:
         self._plan = RebuildPlan()
         self._losses: list[str] = []
         self._starts_apps = True
+        self._allowed = {app: set(allow) for app in self.choices}
+        self._answered: list[Question] = []
 
     def check(self, with_clocks: bool = True) -> None:
         """Find each app's data, and print it with what will not return. Changes nothing, and needs only SSH.
 
         :param with_clocks: False if a bootstrap will set the clocks first
         :raises NodesFailed: a node is unreachable, or could not join a swarm
-        :raises Refused, BadInput: see `rebuild_plan.plan`
+        :raises Refused, BadInput: see `rebuild_plan.plan`; ``locked``; ``permission``: for the version of a chosen copy
         """
         survey = self._gather(with_clocks)
         self._survey = replace(survey, old_swarm=rebuild_plan.read_old_swarm(survey))
@@ -101,6 +116,7 @@ class Rebuild:
         say("Docker restarts on each node. No app's data is changed, and the old state is kept.")
         for app, node in self._plan.nodes.items():
             say(f"{app} returns on {node}")
+        self._ask_for_permissions()
         if self._losses:
             say("Made by hand, and lost unless a state of yours creates it:", *(f"  {line}" for line in self._losses))
         if not self._survey.old_swarm:
@@ -123,7 +139,7 @@ class Rebuild:
         return [
             NodePhase("Save your keys from Consul", [master], self._export_keys),
             NodePhase("Set the state of the swarm and of Consul aside", self.names, self._set_aside),
-            Phase("Choose the data of each app", self._choose_data),
+            Phase("Choose the data of each app, and start it", self._choose_data),
         ]
 
     def build_phases(self) -> list[AnyPhase]:
@@ -183,6 +199,24 @@ class Rebuild:
         session.run(self.names, read, quiet=True).check()
         return Survey(session.site, records.read(session), facts)
 
+    def _ask_for_permissions(self) -> None:
+        """Before any change: wait for the commands that change an app, and ask about the chosen copies."""
+        cluster = SshCluster(self.session)
+        for app in self._plan.nodes:
+            with cluster.lock(app, in_progress.DEFAULT_TIMEOUT):
+                if chosen := self._admit_choice(cluster, app):
+                    cluster.execute(Plan([*chosen.questions], needs_confirmation=False))
+                    self._answered += chosen.questions
+                    self._allowed[app].update(chosen.record.permissions)
+
+    def _admit_choice(self, cluster: SshCluster, app: str) -> Admission | None:
+        """Return None unless the owner has chosen a copy. The recorded node's version has passed the gate before."""
+        node = self.choices.get(app)
+        if not node or node not in self._survey.facts:
+            return None
+        version_id = self._survey.facts[node].versions.get(app, "")
+        return rebuild_apps.admit_copy(cluster, read_app_record(cluster, app), node, version_id, self._allowed[app])
+
     def _end_state_runs(self, row: Row) -> None:
         """An apply waits a quarter of an hour for the old Consul, and the rebuild's states would queue behind it."""
         node = self.session.node(row.name, row)
@@ -200,21 +234,31 @@ class Rebuild:
         kept = node.step(replace(Call.of(on_node.set_state_aside), wait_timeout=2 * on_node.DOCKER_TIMEOUT))
         if row.name == self.session.site.master.name or row.name in self._survey.managers:
             row.notes.append(f"the old state is in {kept}")
-        apps = [app for app, name in self._plan.nodes.items() if name == row.name and not self._plan.is_replicated(app)]
-        if self._starts_apps and apps and self.session.site.nodes[row.name].availability != "drain":
-            row.notes += node.invoke(on_node.start_apps, apps)
 
     def _choose_data(self) -> None:
         """Decide again: until Consul had stopped, an app could fail over."""
         self._survey = replace(self._gather(), old_swarm=self._survey.old_swarm)
         self._plan = rebuild_plan.plan(self._survey, self.choices)
+        cluster = SshCluster(self.session)
+        for app in self._plan.nodes:
+            with cluster.lock(app, in_progress.DEFAULT_TIMEOUT):
+                cluster.execute(self._plan_return(cluster, app))
         master = self.session.master()
-        apps = record_store.only_apps(self._survey.deployments)
-        for app, node in self.choices.items():
-            master.invoke(record_store.save, layout.SECRETS, app, replace(apps[app], node=node).to_text())
         master.invoke(on_node.allow_new_consul, self._plan.replica_records)
         if self._needs_new_secrets:
             master.call("rpiomega.rotate_consul", rebuild=True, compromised=False)
+
+    def _plan_return(self, cluster: SshCluster, app: str) -> Plan:
+        node = self._plan.nodes[app]
+        chosen = self._admit_choice(cluster, app)
+        if chosen:
+            questions = [question for question in chosen.questions if question not in self._answered]
+            chosen = replace(chosen, questions=questions)
+        if self._plan.is_replicated(app):  # its lease decides where it runs
+            return rebuild_apps.plan_return(app, node, [], chosen, starts=False)
+        former_nodes = rebuild_plan.holders(self._survey, app) - {node}
+        can_start = node in self.names and self.session.site.nodes[node].availability != "drain"
+        return rebuild_apps.plan_return(app, node, former_nodes, chosen, starts=self._starts_apps and can_start)
 
     def _create_consul(self, row: Row) -> None:
         states.apply_states(self.session.node(row.name, row), [*NETWORK_STATES, "consul"])
@@ -230,13 +274,15 @@ class Rebuild:
         site = self.session.site
         manager = self.session.node(self._manager())
         swarm = Placement({node.name: node.address for node in site.nodes.values()}, manager.query(placement.read))
+        cluster = SshCluster(self.session)
         node_ids = {swarm.node_name(node_id): node_id for node_id in swarm.swarm.nodes}
         for app, name in self._plan.nodes.items():
             if name not in self.names or site.nodes[name].is_remote:  # a remote node's apps are pinned by its name
                 continue
             if name not in node_ids:
                 raise NodeError(f"{name}, which has the data of {app}, has not joined the swarm", "rpiomega status")
-            manager.invoke(placement.move_label, naming.label_of(app), node_ids[name])
+            with cluster.lock(app, in_progress.DEFAULT_TIMEOUT):
+                manager.invoke(placement.move_label, naming.label_of(app), node_ids[name])
 
     def _apply(self) -> None:
         """A failure is only reported. Its cure is `rpiomega apply`: another rebuild would undo the owner's repair."""

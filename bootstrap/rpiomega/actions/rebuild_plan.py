@@ -84,20 +84,25 @@ def plan(survey: Survey, choices: Mapping[str, str]) -> RebuildPlan:
     return result
 
 
+def holders(survey: Survey, app: str) -> set[str]:
+    """Return the nodes that have a copy of an app's folder."""
+    return {name for name, facts in survey.facts.items() if app in facts.folders}
+
+
 def _node_of(survey: Survey, app: str, recorded: str, choice: str) -> str:
     """Return the node of an app that is not replicated: the one in its record, unless something contradicts that."""
-    holders = {name for name, facts in survey.facts.items() if app in facts.folders}
+    with_copy = holders(survey, app)
     if choice:
-        _require_holder(app, choice, holders)
+        _require_holder(app, choice, with_copy)
         return choice
     labelled = survey.old_swarm.holder(app) if survey.old_swarm else ""
-    candidates = holders | {recorded}
+    candidates = with_copy | {recorded}
     if labelled in survey.site.nodes:
         candidates.add(labelled)
     is_confirmed = labelled == recorded and recorded in survey.facts
     if len(candidates) == 1 or is_confirmed:
         return recorded
-    evidence = f"the master's record names {recorded}, and {naming.folder_of(app)} is on {_listed(holders)}"
+    evidence = f"the master's record names {recorded}, and {naming.folder_of(app)} is on {_listed(with_copy)}"
     raise _ambiguous(app, evidence)
 
 
@@ -120,9 +125,9 @@ def _replica_record(survey: Survey, app: str, choice: str) -> Record:
     return replace(newest, claimed=False, token=secrets.token_hex(8), serial=newest.serial + 1, index=0)
 
 
-def _require_holder(app: str, node: str, holders: set[str]) -> None:
-    if node not in holders:
-        raise BadInput(f"--data: {node} does not have the data of {app}", f"it is on {_listed(holders)}")
+def _require_holder(app: str, node: str, with_copy: set[str]) -> None:
+    if node not in with_copy:
+        raise BadInput(f"--data: {node} does not have the data of {app}", f"it is on {_listed(with_copy)}")
 
 
 def _ambiguous(app: str, evidence: str) -> Refused:

@@ -10,7 +10,7 @@ that phase. From the first change to the last, a mark on the master makes the ne
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from omega.apps.records.record_store import AppRecord, DeploymentRecord, only_apps
@@ -113,8 +113,8 @@ class Renumbering:
         """Former address -> new address, of all nodes at home."""
         return {former: self.site.nodes[name].address for name, former in self._former.items()}
 
-    def run(self, choices: Mapping[str, str], reboot: bool) -> Rebuild | None:
-        """Check, ask, and move the cluster. `choices`: as for `Rebuild`; `reboot`: as for `apply.up`.
+    def run(self, choices: Mapping[str, str], reboot: bool, allow: Collection[str] = ()) -> Rebuild | None:
+        """Check, ask, and move the cluster. `choices`, `allow`: as for `Rebuild`; `reboot`: as for `apply.up`.
 
         :return: the finished rebuild, whose states may have failed; None if the user declined
         :raises Refused: ``cannot_follow``, before any change; or as `apply.up` and `Rebuild.check`
@@ -124,7 +124,7 @@ class Renumbering:
         session.print_steps = False
         session.say("The site file gives nodes other addresses, so the whole cluster has to follow.")
         names = session.select()
-        rebuild = Rebuild(session, choices)
+        rebuild = Rebuild(session, choices, (), allow)
         save_consul_keys, *teardown = rebuild.teardown_phases(start_apps=False)
         phases: list[AnyPhase] = [
             NodePhase("Find the boards, and check their new addresses", names, self._examine, read_only=True),

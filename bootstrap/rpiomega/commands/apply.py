@@ -49,12 +49,18 @@ def apply(session: Session, nodes: tuple[str, ...], downgrade: bool) -> None:
     help="In a new network: the address of an app that has its own. Default: it keeps its last number.",
 )
 @click.option("--data", multiple=True, metavar="APP=NODE", help="In a new network: as for `rpiomega rebuild`.")
+@click.option("--allow", multiple=True, metavar="PERMISSION", help="With --data: as for `rpiomega rebuild`.")
 @options.overwrite
 @options.yes
 @options.pass_session
 @options.suggests_report
 def up(
-    session: Session, nodes: tuple[str, ...], reboot: bool, app_addresses: tuple[str, ...], data: tuple[str, ...]
+    session: Session,
+    nodes: tuple[str, ...],
+    reboot: bool,
+    app_addresses: tuple[str, ...],
+    data: tuple[str, ...],
+    allow: tuple[str, ...],
 ) -> None:
     """Set up new boards: bootstrap, accept and apply.
 
@@ -72,12 +78,12 @@ def up(
     names = session.select(nodes)
     renumbering = renumber.Renumbering(session, renumber.parse_app_addresses(app_addresses))
     if renumbering.is_needed():
-        if run := renumbering.run(rebuild.parse_data(session, data), reboot):
+        if run := renumbering.run(rebuild.parse_data(session, data), reboot, allow):
             rebuild.print_result(session, run, started)
             session.say(*renumbering.next_steps())
         return
-    if app_addresses or data:
-        raise BadInput("--app-address and --data are only for a change of the nodes' addresses", "omit them")
+    if app_addresses or data or allow:
+        raise BadInput("--app-address, --data and --allow are only for a change of the nodes' addresses", "omit them")
     if nodes:
         action.up(session, names, reboot)
     else:

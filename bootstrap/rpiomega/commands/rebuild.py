@@ -19,9 +19,10 @@ from rpiomega.remote.session import Session
 @options.dry_run
 @options.yes
 @click.option("--data", multiple=True, metavar="APP=NODE", help="Use this node's copy, if several nodes have one.")
+@click.option("--allow", multiple=True, metavar="PERMISSION", help="With --data: give a permission back, or `all`.")
 @click.option("--without", multiple=True, metavar="NODE", help="Leave out a node that is lost.")
 @options.pass_session
-def rebuild(session: Session, data: tuple[str, ...], without: tuple[str, ...]) -> None:
+def rebuild(session: Session, data: tuple[str, ...], allow: tuple[str, ...], without: tuple[str, ...]) -> None:
     """Recreate the swarm and Consul on the running boards.
 
     Cures an expired certificate or a damaged Raft log. It needs no backup, and changes no app's data. Before it asks,
@@ -30,7 +31,7 @@ def rebuild(session: Session, data: tuple[str, ...], without: tuple[str, ...]) -
     started = time.monotonic()
     choices = parse_data(session, data)
     inventory.refresh(session)
-    run = action.rebuild(session, choices, session.select(without) if without else [])
+    run = action.rebuild(session, choices, session.select(without) if without else [], allow)
     if run:
         print_result(session, run, started)
 

@@ -1,6 +1,7 @@
 """`rpiomega rebuild`: which data each app gets, and the order that keeps an app from starting on other data."""
 
 import base64
+import contextlib
 import json
 import time
 from dataclasses import replace
@@ -10,7 +11,7 @@ import pytest
 from fake_node import FakeNode
 
 from omega.apps import naming
-from omega.apps.node import placement
+from omega.apps.node import lease, placement, release, replicas, runtime
 from omega.apps.node.placement import NodeDetails, SwarmListing
 from omega.apps.records import record_store
 from omega.apps.records.record_store import AppRecord, StackRecord
@@ -19,7 +20,9 @@ from omega.core import damage, layout, local_api, swarm_objects
 from omega.core.swarm_objects import SwarmObject
 from omega.replication import memory
 from omega.replication.protocol import Record
+from omega.replication.transfer import TransferState
 from rpiomega.actions import rebuild, rebuild_plan
+from rpiomega.actions.deploy import lock
 from rpiomega.actions.rebuild_plan import Survey
 from rpiomega.errors import BadInput, NodeError, NodesFailed, Refused
 from rpiomega.node.board import Board
@@ -167,9 +170,12 @@ class Cluster:
             ),
             on_node.export_consul_keys: True,
             on_node.set_state_aside: self._set_aside,
-            on_node.start_apps: self._record("start", []),
+            on_node.start_app: self._record("start", ""),
+            on_node.stop_app: self._record("stop"),
+            release.renumber: None,
             on_node.allow_new_consul: self._record("allow"),
             record_store.save: self._record("save"),
+            record_store.read_earlier: None,
             placement.read: SwarmListing(swarm_nodes(), {}),
             placement.move_label: self._record("label"),
             wait_for_services: SimpleNamespace(services={}),
@@ -182,9 +188,22 @@ class Cluster:
         FakeNode(answers).install(monkeypatch)
         monkeypatch.setattr(reach, "connected", lambda _pool, _site, name, *_: SimpleNamespace(name=name))
         monkeypatch.setattr(rebuild.records, "read", lambda _session: {"wiki": app_on("a")})
+        monkeypatch.setattr(lock, "hold", self._hold)
+        self.locked = set()
+
+    @contextlib.contextmanager
+    def _hold(self, _session, name, _timeout):
+        self.locked.add(name)
+        yield lock.DeploymentLock(name)
+        self.locked.remove(name)
 
     def _record(self, operation, result=None):
-        return lambda node, arguments: self.events.append((node.remote.name, operation, arguments)) or result
+        def record(node, arguments):
+            assert self.locked or operation not in ("start", "stop", "save", "label")
+            self.events.append((node.remote.name, operation, arguments))
+            return result
+
+        return record
 
     def _set_aside(self, node, _arguments):
         self.events.append((node.remote.name, "aside", {}))
@@ -218,7 +237,7 @@ def test_nothing_new_exists_beside_the_old_and_no_supervisor_before_its_label(cl
     assert order == [*["aside"] * 4, "allow", "consul", *["swarm"] * 4, "label", *["highstate"] * 4]
     assert all(arguments["exclude"] == [{"id": "swarm.stack.wiki"}] for _, arguments in cluster.sent("swarm"))
     assert cluster.sent("label") == [("m", {"label": naming.label_of("wiki"), "node_id": "id-a"})]
-    assert cluster.sent("start") == [("a", {"names": ["wiki"]})]
+    assert cluster.sent("start") == [("a", {"name": "wiki"})]
 
 
 def test_no_consul_is_created_while_a_node_has_the_old_one(cluster):
@@ -259,10 +278,20 @@ def test_a_failover_after_the_confirmation_counts(cluster):
 
 
 def test_the_owners_choice_is_recorded(cluster):
-    cluster.facts["w"] = HAS_FOLDER
+    cluster.facts["w"] = replace(HAS_FOLDER, versions={"wiki": app_on("a").version.id})
     cluster.rebuild(wiki="w")
+    on_nodes = [(node, operation) for node, operation, _ in cluster.events if operation in ("stop", "start")]
+    assert on_nodes == [("a", "stop"), ("w", "start")]
     assert record_store.parse(cluster.sent("save")[0][1]["text"]).node == "w"
     assert cluster.sent("label")[0][1]["node_id"] == "id-w"
+
+
+def test_a_copy_whose_version_the_master_does_not_know_is_refused_before_any_change(cluster):
+    cluster.facts["w"] = replace(HAS_FOLDER, versions={"wiki": "f00d"})
+    with pytest.raises(Refused) as raised:
+        cluster.rebuild(wiki="w")
+    assert raised.value.kind == "permission"
+    assert not cluster.events
 
 
 def test_a_failed_highstate_does_not_ask_for_another_rebuild(cluster):
@@ -287,6 +316,26 @@ def test_the_new_consul_gets_the_owners_keys_of_an_interrupted_run_but_not_the_o
     assert json.loads(base64.b64decode(items["rpiomega/replicas/wiki"]))["primary"] == "b"
     assert not marker.exists()
     assert not export.stat().st_mode & 0o077
+
+
+def test_no_standby_takes_over_with_its_copy_from_before_a_rebuild(tmp_path, monkeypatch):
+    for name in ("POOL", "REPLICA_RECORDS", "APP_RUNTIME"):
+        monkeypatch.setattr(layout, name, str(tmp_path / name))
+    write(tmp_path, replicas.SETTINGS, "{}")
+    write(tmp_path, "REPLICA_RECORDS/diary", '{"epoch": 12, "primary": "a"}')
+    TransferState("diary").complete_at = lease.now()
+    age_at_command = {}
+    board = Board(str(tmp_path))
+    board.shell = SimpleNamespace(
+        run=lambda *_, **__: None,
+        must=lambda command, *_, **__: age_at_command.update({" ".join(command): TransferState("diary").copy_age()}),
+    )
+    monkeypatch.setattr(runtime, "engine", lambda *_: [])
+
+    on_node.set_state_aside(board)
+    assert TransferState("diary").copy_age() is None
+    # A daemon that still ran could finish a copy afterwards.
+    assert age_at_command["systemctl stop rpiomega-replication.service"] is not None
 
 
 def test_the_facts_need_no_docker(tmp_path, monkeypatch):

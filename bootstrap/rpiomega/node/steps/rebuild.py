@@ -39,6 +39,7 @@ class RebuildFacts:
     :param records: the newest record of each replicated app that it remembers
     :param live_epochs: {replicated app: the epoch of its writable data on this node}
     :param objects: those of the swarm if `nodes` is known; otherwise those that this manager has last saved
+    :param versions: {each of `folders`: the ID of the version that would start on it}
     :param nodes: the swarm's nodes by NodeID; None unless this is a manager with a leader
     """
 
@@ -50,6 +51,7 @@ class RebuildFacts:
     live_epochs: dict[Name, int] = field(default_factory=dict)
     objects: list[SwarmObject] = field(default_factory=list)
     nodes: Optional[dict[Name, NodeDetails]] = None
+    versions: dict[str, str] = field(default_factory=dict)
 
 
 def read_rebuild_facts(board: Board) -> RebuildFacts:
@@ -61,16 +63,25 @@ def read_rebuild_facts(board: Board) -> RebuildFacts:
     else:
         objects = swarm_objects.load(board.path(root))
     folders = [path for path in board.glob(f"{layout.APP_DATA}/*/") if service_data.has_content(board.path(path))]
+    apps = [os.path.basename(path.rstrip("/")) for path in folders]
     return RebuildFacts(
         now=time.time(),
         free_mb=files.free_bytes(board.path(root)) >> 20,
-        folders=[os.path.basename(path.rstrip("/")) for path in folders],
+        folders=apps,
+        versions={app: _version_of(app) for app in apps if record_store.NAME.fullmatch(app)},
         volumes=[path.split("/")[-2] for path in board.glob(f"{root}/volumes/*/_data")],
         records=_remembered_records(),
         live_epochs={app: int(replicas.live_volume(app).rpartition("-")[2]) for app in replicas.primaries()},
         objects=objects,
         nodes={node["ID"]: NodeDetails.from_api(node) for node in nodes} if nodes else None,
     )
+
+
+def _version_of(name: str) -> str:
+    """Without an installed version, the states install the one in the master's record."""
+    app = runtime.App(name)
+    installed = app.installed_unless_damaged()
+    return installed.id if installed else app.data_state().version
 
 
 def _remembered_records() -> dict[str, Record]:
@@ -143,15 +154,21 @@ def _suspend_replication(board: Board) -> None:
         TransferState(app).complete_at = None
 
 
-def start_apps(names: list[str]) -> list[str]:
-    """Start apps now, without the grace period of `omega.apps.node.autostart`. Return why some have not started."""
-    problems = []
-    for name in names:
-        try:
-            supervisor.start_once(runtime.App(name))
-        except Failure as error:
-            problems.append(f"{name} has not started yet: {error.message}")
-    return problems
+def start_app(name: str) -> str:
+    """Start an app now, without the grace period of `omega.apps.node.autostart`. Return why it has not, or ""."""
+    try:
+        supervisor.start_once(runtime.App(name))
+    except Failure as error:
+        return error.message
+    return ""
+
+
+def stop_app(name: str) -> None:
+    """Stop an app that belongs on another node, also for `omega.apps.node.autostart`."""
+    app = runtime.App(name)
+    with app.locked():
+        if version := app.installed_unless_damaged():
+            supervisor.stop_for_good(app, version)
 
 
 def allow_new_consul(board: Board, replica_records: dict[str, Record]) -> None:
