@@ -6,5 +6,4 @@ rpiomega:
     pi: {host: raspberrypi.local, address: 192.168.1.20, roles: [master, manager]}
   network: {manage: false}
   journal: {storage: volatile, max_use: 32M}      # spares the card
-  upgrades: {security: true}
   # backup: {disk: /mnt/usb}                      # once a disk is mounted there

@@ -10,6 +10,6 @@ rpiomega:
   system: {timezone: Europe/Berlin, swap: zram, ssh_passwords: "off"}
   # Updates at 03:00, 03:30 and 04:00. A node that has to reboot does so 15 minutes later, if the other managers can be
   # reached.
-  upgrades: {security: true, reboot: true, start: "03:00"}
+  upgrades: {reboot: true, start: "03:00"}
   # The master caches packages and images: they are downloaded once for all boards.
   cache: {packages: true, images: true}

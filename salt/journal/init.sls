@@ -1,4 +1,5 @@
 {% from 'rpiomega/map.jinja' import omega with context %}
+{% import 'journal/ramlog.jinja' as ramlog %}
 {% set journal = omega.journal %}
 {#- Drop-ins are read in name order and the last wins; those of other packages start with digits. -#}
 {% set config = '/etc/systemd/journald.conf.d/zz-rpiomega.conf' %}
@@ -30,21 +31,33 @@ journal.config:
     - name: {{ config }}
 {% endif %}
 
-{% set findmnt = 'findmnt --noheadings --output FSTYPE,SOURCE --target /var/log' %}
-{% set log_mount = salt['cmd.run_stdout'](findmnt) if journal.storage == 'persistent' else '' %}
-{% if 'tmpfs' in log_mount or 'zram' in log_mount %}
 {#- Armbian links the journal to the card, but its cron job sends journald back to memory every 15 minutes
-    (armbian-truncate-logs). #}
+    (armbian-truncate-logs) unless ramlog is disabled. #}
+{% set has_ramlog = salt['file.file_exists'](journal.ramlog) %}
+{% if has_ramlog %}
+{{ ramlog.switch('journal.ramlog', journal.ramlog, enabled=journal.storage != 'persistent') }}
+{% elif journal.storage == 'persistent' %}
+{% set folder = '/var/log/journal' if salt['file.directory_exists']('/var/log/journal') else '/var/log' %}
+{% set log_mount = salt['cmd.run_stdout']('findmnt --noheadings --output FSTYPE,SOURCE --target ' ~ folder) %}
+{% if 'tmpfs' in log_mount or 'zram' in log_mount %}
+{% set problem = grains['id'] ~ ' keeps /var/log in memory, so a crash loses the journal: remove the program that does '
+    ~ 'so, such as log2ram, and reboot, or set journal.storage to volatile in the site file' %}
+{#- The owner has installed that program. It fails the run only if the site file contradicts it. #}
 journal.on_disk:
-  test.fail_without_changes:
-    - comment: >-
-        {{ grains['id'] }} keeps /var/log in memory, so a power cut loses the journal: switch that off (on Armbian,
-        ENABLED=false in /etc/default/armbian-ramlog) and reboot, or remove journal.storage from the site file
+  test.configurable_test_state:
+    - changes: False
+    - result: {{ not salt['pillar.get']('rpiomega:journal:storage') }}
+    - comment: {{ problem | json }}
+    - warnings: {{ problem | json }}
+{% endif %}
 {% endif %}
 
+{#- A journald that has booted with its journal in memory, as on Raspberry Pi OS trixie, stays there until a flush. #}
 journal.service:
-  module.run:
-    - service.restart:
-      - name: systemd-journald
+  cmd.run:
+    - name: systemctl restart systemd-journald{{ ' && journalctl --flush' if journal.storage == 'persistent' }}
     - onchanges:
       - file: journal.config
+      {%- if has_ramlog %}
+      - file: journal.ramlog
+      {%- endif %}

@@ -34,6 +34,7 @@ packages:
     replication: [btrfs-progs, rsync]
     resolver: [ca-certificates, dnsmasq-base]
     rest_server: [restic-rest-server]
+    upgrades: [unattended-upgrades]
   # Their programs run under units of our own, so salt/packages/files/unused-unit.conf disables the packages' units.
   unused_units: [haproxy, prometheus, prometheus-alertmanager, prometheus-node-exporter]
 
@@ -205,10 +206,20 @@ upgrades:
   # These archives have no security suite either, and are the only source of their boards' kernel and firmware.
   board_origins:
     - origin=Raspberry Pi Foundation,codename=${distro_codename},label=Raspberry Pi Foundation
+  # Only with `upgrades.reboot`: Armbian's package deletes the modules of the running kernel, and Docker needs them.
+  reboot_origins:
     - origin=Armbian,codename=${distro_codename},label=Armbian
   # Docker and Salt are upgraded by the states, one manager at a time. On some boards Armbian's U-Boot package rewrites
   # the boot loader in place, and a power cut would leave the board unbootable.
   held: [docker*, containerd*, runc, salt-*, linux-u-boot-*]
+
+journal:
+  ramlog: /etc/default/armbian-ramlog
+
+wifi:
+  interfaces: /sys/class/net
+  udev_rule: /etc/udev/rules.d/81-rpiomega-wifi.rules    # after 80-net-setup-link.rules, which names the interface
+  network_manager: /etc/NetworkManager/conf.d/zz-rpiomega-wifi.conf
 
 minion:
   queues: /var/cache/salt/minion/queues

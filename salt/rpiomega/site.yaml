@@ -142,7 +142,7 @@ site:
     window: 05:30-06:30
     min_age: 3
   upgrades:
-    security: false
+    security: true
     start: 02:00
     gap: 30
     reboot: false
@@ -150,7 +150,7 @@ site:
   time:
     servers: []
   journal:
-    storage: keep
+    storage: persistent
     max_use: ''
   apps: {}
 node:

@@ -6,7 +6,7 @@
 {% set begins = upgrades.start[:2] | int * 60 + upgrades.start[3:] | int + position * upgrades.gap %}
 {% macro time_of_day(minute) %}{{ '%02d:%02d' | format(minute // 60 % 24, minute % 60) }}{% endmacro %}
 {#- Whether unattended-upgrades was installed before rpiomega. The config file records this once it sets
-    APT::Periodic. -#}
+    APT::Periodic, as files/preinstalled.conf does. -#}
 {% set known = salt['file.read'](upgrades.config) if salt['file.file_exists'](upgrades.config) else '' %}
 {% set decided = 'APT::Periodic' in known %}
 {% set present = 'was there before' in known if decided else salt['file.file_exists']('/usr/bin/unattended-upgrade') %}
@@ -17,6 +17,7 @@
 {% else %}
 {%   set periodic = '' %}
 {% endif %}
+{% set origins = upgrades.origins + upgrades.board_origins + (upgrades.reboot_origins if upgrades.reboot else []) %}
 
 include:
   - packages.dpkg
@@ -35,7 +36,7 @@ upgrades.config:
     - name: {{ upgrades.config }}
     - source: salt://upgrades/files/apt.conf
     - template: jinja
-    - context: {{ {'periodic': periodic, 'present': present, 'origins': upgrades.origins + upgrades.board_origins,
+    - context: {{ {'periodic': periodic, 'present': present, 'origins': origins,
                    'held': upgrades.held + upgrades.hold} | json }}
 
 upgrades.config.in_force:
@@ -47,8 +48,9 @@ upgrades.config.in_force:
 {% if upgrades.security %}
 upgrades.package:
   pkg.installed:
-    - name: unattended-upgrades
+    - name: {{ omega.packages.groups.upgrades | first }}
     - install_recommends: False
+    - cache_valid_time: 900
     - require:
       - file: upgrades.config
 
@@ -84,6 +86,7 @@ upgrades.conffiles:
         // Written by rpiomega: apt-daily-upgrade.service keeps configuration files that the owner has edited.
         Dpkg::Options { "--force-confdef"; "--force-confold"; };
 
+{#- needrestart, which Ubuntu has, would restart containerd and the apps' units after the update of a library. #}
 upgrades.conffiles.unit:
   file.managed:
     - name: {{ unit }}
@@ -92,6 +95,7 @@ upgrades.conffiles.unit:
         # Written by rpiomega from `upgrades` of the site file.
         [Service]
         Environment=APT_CONFIG={{ conffiles }}
+        Environment=NEEDRESTART_SUSPEND=1
     - require:
       - file: upgrades.conffiles
 

@@ -11,10 +11,10 @@ KERNEL, BOOT_LOADER = "linux-image-current-meson64", "linux-u-boot-odroidc2-curr
 
 @pytest.fixture(scope="module", params=image.ARMBIAN)
 def cluster(request, make_lab):
-    """A cluster of one node with security updates, after `rpiomega up`."""
+    """A cluster of one node with updates of its kernel, after `rpiomega up`."""
     cluster = Cluster(make_lab(request.param.replace("-", ""), 1, stack=request.param))
     cluster.edit_site(
-        upgrades={"security": True},
+        upgrades={"reboot": True},
         journal={"max_use": "16M"},
         time={"servers": ["ntp.example.com"]},
         system={"ssh_passwords": "off"},
@@ -27,6 +27,7 @@ def test_the_household_runs_at_the_static_address_after_a_reboot(cluster):
     reboot(cluster.lab, cluster.master)
     addresses = cluster.on(cluster.master, "ip -4 -brief address show dev eth0").split()[2:]
     assert addresses == [f"{cluster.lab.node_address(cluster.master)}/24"]
+    assert "Started" in cluster.on(cluster.master, "journalctl --directory=/var/log/journal --unit=docker")
     household.check(cluster.lab)
     cluster.wait_healthy()
 
@@ -45,11 +46,10 @@ def test_the_nightly_job_upgrades_the_kernel_but_not_the_boot_loader(cluster):
 
 
 def test_settings_without_effect_fail_the_state_and_verify(cluster):
-    cluster.edit_site(journal={"storage": "persistent"})
     cluster.on(cluster.master, """echo 'APT::Periodic::Enable "0";' > /etc/apt/apt.conf.d/99off""")
     assert cluster.rpiomega("apply").returncode == 1
-    comments = " ".join(failed(cluster.apply("journal,upgrades"))[cluster.master])
-    assert "/etc/apt/apt.conf.d/99off" in comments and "/etc/default/armbian-ramlog" in comments
+    comments = " ".join(failed(cluster.apply("upgrades"))[cluster.master])
+    assert "/etc/apt/apt.conf.d/99off" in comments
     verified = cluster.rpiomega("verify")
     assert verified.returncode == 1
-    assert "APT::Periodic::Enable" in verified.stdout and "/var/log" in verified.stdout
+    assert "APT::Periodic::Enable" in verified.stdout

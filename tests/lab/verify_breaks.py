@@ -195,21 +195,17 @@ BREAKS = {
             "unattended_upgrades_does_not_reboot",
             "updates_run_in_the_nodes_time_slot",
         ],
-        site={"upgrades": {"security": True}},
+        f"mv {UPDATES} {KEPT}/updates",
+        f"mv {KEPT}/updates {UPDATES}",
     ),
     "anybody's updates of Docker": Break(["docker_and_salt_are_excluded_from_updates"], **gone(UPDATES)),
     "updates that go on": Break(
         ["updates_are_off_after_being_disabled"],
-        f"cp -p {UPDATES} {KEPT}/updates; echo '{PERIODIC} \"0\";' >> {UPDATES}; echo '{PERIODIC} \"1\";' > {LATER}",
+        f"cp -p {UPDATES} {KEPT}/updates; echo '{PERIODIC} \"0\";' > {UPDATES}; echo '{PERIODIC} \"1\";' > {LATER}",
         f"mv {KEPT}/updates {UPDATES}; rm {LATER}",
-        without=True,
+        site={"upgrades": {"security": False}},
     ),
-    "updates left on": Break(
-        ["updates_are_off_after_being_disabled"],
-        f"cp -p {UPDATES} {KEPT}/updates; echo '{PERIODIC} \"1\";' >> {UPDATES}",
-        f"mv {KEPT}/updates {UPDATES}",
-        without=True,
-    ),
+    "updates left on": Break(["updates_are_off_after_being_disabled"], site={"upgrades": {"security": False}}),
     "an ingress that was not applied": Break(
         [
             "traefik_responds_and_redirects_to_https",

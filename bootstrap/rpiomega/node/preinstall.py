@@ -44,17 +44,23 @@ class VendorDocker:
 
 
 @dataclass(frozen=True)
+class DropIn:
+    """A file that keeps a package idle until its state runs, and records that rpiomega has installed it."""
+
+    path: str
+    text: str
+
+
+@dataclass(frozen=True)
 class Preinstall:
     """What a node's states will install.
 
     :param packages: name -> the oldest version that will do, or ""
-    :param drop_ins: package -> the path of the drop-in that keeps its own unit from starting
-    :param drop_in_text: the content of those drop-ins
+    :param drop_ins: package -> its drop-in
     """
 
     packages: dict[str, str]
-    drop_ins: dict[str, str]
-    drop_in_text: str
+    drop_ins: dict[str, DropIn]
     docker: Optional[VendorDocker] = None
 
 
@@ -96,8 +102,8 @@ def prepare(board: Board, desired: Preinstall, with_docker: bool) -> list[str]:
         versions = state["offered"].get(name)
         if versions and max(map(parse_version, versions)) >= parse_version(desired.packages[name]):
             names.append(name)
-    paths = [path for name, path in desired.drop_ins.items() if name in names]
-    apply_all(board, [File(path, desired.drop_in_text) for path in paths])
+    drop_ins = [drop_in for name, drop_in in desired.drop_ins.items() if name in names]
+    apply_all(board, [File(drop_in.path, drop_in.text) for drop_in in drop_ins])
     if engine:
         File(layout.DOCKER_HELD, "[]\n").apply(board)  # so that `rpiomega reset` removes Docker again
     return [*engine, *names]

@@ -9,10 +9,11 @@ from typing import Any
 
 from omega.repository import restic_release
 from rpiomega import paths
-from rpiomega.node.preinstall import Preinstall, VendorDocker
+from rpiomega.node.preinstall import DropIn, Preinstall, VendorDocker
 from rpiomega.site import Site, SiteNode, formula_defaults
 
 UNUSED_UNIT = paths.FORMULA / "salt/packages/files/unused-unit.conf"
+IDLE_UPGRADES = paths.FORMULA / "salt/upgrades/files/preinstalled.conf"
 
 
 def preinstall(site: Site, node: SiteNode) -> Preinstall | None:
@@ -31,10 +32,19 @@ def preinstall(site: Site, node: SiteNode) -> Preinstall | None:
     packages = {name: "" for name in names if name not in requested}
     if site.backup.enabled:
         packages["restic"] = ".".join(map(str, restic_release.OLDEST))
+    drop_ins = {name: drop_in for name, drop_in in _drop_ins(defaults).items() if name in packages}
+    return Preinstall(packages, drop_ins, _docker(site, node, defaults))
 
-    unused = [name for name in defaults["packages"]["unused_units"] if name in packages]
-    drop_ins = {name: f"/etc/systemd/system/{name}.service.d/rpiomega.conf" for name in unused}
-    return Preinstall(packages, drop_ins, UNUSED_UNIT.read_text(encoding="utf-8"), _docker(site, node, defaults))
+
+def _drop_ins(defaults: dict[str, Any]) -> dict[str, DropIn]:
+    """Return {package: its drop-in} for all packages that need one."""
+    drop_ins = {}
+    for name in defaults["packages"]["unused_units"]:
+        path = f"/etc/systemd/system/{name}.service.d/rpiomega.conf"
+        drop_ins[name] = DropIn(path, UNUSED_UNIT.read_text(encoding="utf-8"))
+    for name in defaults["packages"]["groups"]["upgrades"]:
+        drop_ins[name] = DropIn(defaults["upgrades"]["config"], IDLE_UPGRADES.read_text(encoding="utf-8"))
+    return drop_ins
 
 
 def _groups(site: Site, node: SiteNode) -> list[str]:
@@ -51,6 +61,7 @@ def _groups(site: Site, node: SiteNode) -> list[str]:
         "dashboard": has_ingress and is_manager,
         "replication": has_swarm and is_manager and bool(site.replication.size),
         "rest_server": node.name == site.backup_node,
+        "upgrades": site.upgrades.security,
         "exporter": bool(site.monitoring_node),
         "prometheus": is_monitor,
         "history": is_monitor,

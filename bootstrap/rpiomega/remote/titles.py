@@ -122,6 +122,7 @@ COMPONENTS = {
     "updates": "Unattended updates of apps",
     "upgrades": "Security updates",
     "watchdog": "Hardware watchdog",
+    "wifi": "Wi-Fi power saving",
     "wireguard": "WireGuard",
 }
 

@@ -342,7 +342,7 @@ def _downloads(site: Site) -> Iterator[Problem]:
 def _upgrades(site: Site) -> Iterator[Problem]:
     count = len(site.nodes)
     gap = site.upgrades.gap
-    if (site.upgrades.security or site.upgrades.reboot) and count * gap > MINUTES_PER_DAY:
+    if site.upgrades.reboot and count * gap > MINUTES_PER_DAY:
         cause = f"{count} nodes at intervals of {gap} minutes take more than a day"
         yield Problem(("upgrades", "gap"), "range", cause, f"use at most {MINUTES_PER_DAY // count}")
 

@@ -19,7 +19,8 @@ class JournalSection(Section):
     """The systemd journal."""
 
     storage: Literal["keep", "volatile", "persistent"] = Field(
-        "keep", description="`volatile`: in memory, which spares the SD card but is lost on reboot; `keep`: unmanaged."
+        "persistent",
+        description="`persistent`: survives a crash; `volatile`: in memory, which spares the card; `keep`: unmanaged.",
     )
     max_use: Size = Field("", description="Maximum size; empty: systemd's default.")
 
@@ -27,7 +28,7 @@ class JournalSection(Section):
 class Upgrades(Section):
     """Unattended upgrades, one node at a time."""
 
-    security: bool = Field(False, description="Install security updates daily, except for Docker and Salt.")
+    security: bool = Field(True, description="Install security updates daily, except for Docker and Salt.")
     start: TimeOfDay = Field("02:00", description="Start time of the first node, in its time zone.")
     gap: int = Field(30, ge=5, le=1440, description="Minutes between the start times of consecutive nodes.")
     reboot: bool = Field(

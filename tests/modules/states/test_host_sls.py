@@ -159,10 +159,29 @@ def test_the_image_cache_runs_from_a_package_or_from_an_image(render):
 
 
 def test_journal_storage_follows_the_site(render):
-    assert render("journal")["journal.config"]["fun"] == "absent"
+    assert "Storage=persistent" in render("journal")["journal.config"]["contents"].split()
+    assert render("journal", journal={"storage": "keep"})["journal.config"]["fun"] == "absent"
     lines = render("journal", journal={"storage": "volatile", "max_use": "32M"})["journal.config"]["contents"].split()
     assert {"Storage=volatile", "RuntimeMaxUse=32M", "SystemMaxUse=32M"} <= set(lines)
-    assert "Storage" not in render("journal", journal={"max_use": "32M"})["journal.config"]["contents"]
+    unmanaged = render("journal", journal={"storage": "keep", "max_use": "32M"})
+    assert "Storage" not in unmanaged["journal.config"]["contents"]
+
+
+@pytest.mark.parametrize("original", ["ENABLED=true\nSIZE=50M\n", "ENABLED=false\n"])
+def test_armbians_ramlog_is_off_while_the_journal_is_persistent(minion, tmp_path, original):
+    (ramlog := tmp_path / "armbian-ramlog").write_text(original)
+
+    def apply(state_id, sls, **journal):
+        (result,) = minion(journal={"ramlog": str(ramlog), **journal})["state.sls_id"](state_id, sls).values()
+        assert result["result"], result
+        return subprocess.check_output(["sh", "-c", f". {ramlog}; printf $ENABLED"], text=True)
+
+    assert apply("journal.ramlog", "journal") == "false"
+    apply("journal.ramlog", "journal", storage="keep")
+    assert ramlog.read_text() == original
+    apply("journal.ramlog", "journal")
+    apply("journal.clean.ramlog", "journal.clean")
+    assert ramlog.read_text() == original
 
 
 @pytest.mark.parametrize("virtual", ["physical", "container"])
@@ -301,13 +320,13 @@ PERIODIC = "APT::Periodic::Unattended-Upgrade"
 @pytest.mark.parametrize("present", [False, True], ids=["installed by the state", "preinstalled"])
 def test_disabling_updates_restores_the_original_configuration(updates, present):
     updates.present = present
-    before, _ = updates.applied()
+    before, _ = updates.applied(security=False)
     assert before.get(PERIODIC) == ("1" if present else None)
-    during, _ = updates.applied(security=True)
+    during, _ = updates.applied()
     assert during[PERIODIC] == "1"
     updates.present = True
     during, _ = updates.applied(security=True, hold=["linux-*"])
-    after = [updates.applied()[0] for _ in range(2)]
+    after = [updates.applied(security=False)[0] for _ in range(2)]
     assert [found[PERIODIC] for found in after] == ["1" if present else "0"] * 2
 
 
@@ -315,8 +334,24 @@ def test_updates_run_on_armbian_which_disables_apts_daily_job(updates):
     updates.image = 'APT::Periodic::Enable "0";\n'
     settings, shown = updates.applied(security=True)
     assert settings["APT::Periodic::Enable"] == "1"
-    assert 'Origins-Pattern:: "origin=Armbian,' in shown
-    assert updates.applied()[0]["APT::Periodic::Enable"] == "0"
+    assert "origin=Armbian," not in shown, "the running kernel would lose its modules"
+    assert 'Origins-Pattern:: "origin=Armbian,' in updates.applied(reboot=True)[1]
+    assert updates.applied(security=False)[0]["APT::Periodic::Enable"] == "0"
+
+
+def test_the_package_that_up_has_installed_does_not_count_as_the_owners(updates):
+    shutil.copy(ROOT / "salt/upgrades/files/preinstalled.conf", updates.path)
+    updates.present = True
+    assert updates.applied()[0][PERIODIC] == "1"
+    assert updates.applied(security=False)[0][PERIODIC] == "0"
+
+
+def test_by_default_an_update_restarts_neither_the_board_nor_a_service(updates, render):
+    settings, _ = updates.applied()
+    assert (settings[PERIODIC], settings["Unattended-Upgrade::Automatic-Reboot"]) == ("1", "false")
+    states = render("upgrades")
+    assert "upgrades.reboot.timer" not in states
+    assert "Environment=NEEDRESTART_SUSPEND=1" in states["upgrades.conffiles.unit"]["contents"].splitlines()
 
 
 def test_the_services_behind_apts_timers_are_unmasked(minion):
@@ -364,11 +399,31 @@ def test_updates_need_a_source_with_the_distributions_security_fixes(minion, pro
 )
 def test_a_persistent_journal_is_refused_while_var_log_is_in_memory(render, program, mount, persists):
     program("findmnt", f"echo {mount}")
-    functions = [chunk["fun"] for chunk in render("journal", journal={"storage": "persistent"}).values()]
-    assert ("fail_without_changes" not in functions) is persists
+    requested = render("journal", journal={"storage": "persistent"}).get("journal.on_disk", {"result": True})
+    assert requested["result"] is persists
+    by_default = render("journal").get("journal.on_disk", {"result": True})
+    assert (by_default["result"], "warnings" not in by_default) == (True, persists)
 
 
-@pytest.mark.parametrize("upgrades", [{}, {"security": True}], ids=str)
+def test_wifi_power_saving_is_switched_off_now_and_at_each_boot(minion, program, tmp_path):
+    """`iw` is a fake: no test machine has a radio."""
+    (tmp_path / "net/wlan0/wireless").mkdir(parents=True)
+    (tmp_path / "net/eth0").mkdir()
+    (setting := tmp_path / "wlan0").write_text("on")
+    program("iw", f'cd {tmp_path}; case $3 in get) echo "Power save: $(cat $2)";; set) echo $5 > $2;; esac')
+    rule, config = tmp_path / "udev.rules", tmp_path / "nm.conf"
+    modules = minion(wifi={"interfaces": f"{tmp_path}/net", "udev_rule": str(rule), "network_manager": str(config)})
+    modules["state.sls_id"]("wifi.config", "wifi")
+    assert "set power_save off" in rule.read_text()
+    assert "wifi.powersave=2" in config.read_text().splitlines()
+
+    (chunk,) = [chunk for chunk in modules["state.show_low_sls"]("wifi") if "power_save" in chunk["__id__"]]
+    runs = [modules["state.single"]("cmd.run", chunk["name"], onlyif=chunk["onlyif"]) for _ in range(2)]
+    assert [bool(result["changes"]) for run in runs for result in run.values()] == [True, False]
+    assert setting.read_text() == "off\n"
+
+
+@pytest.mark.parametrize("upgrades", [{}, {"security": False}], ids=str)
 def test_docker_and_salt_are_always_excluded_from_upgrades(updates, upgrades):
     updates.present = True
     _, shown = updates.applied(**upgrades)

@@ -27,8 +27,8 @@ EVERYTHING = {
 SECRETS = {"backup": {"server": {}}, "alerts": {}}
 # Docker depends on it.
 IMPLIED = {"nftables"}
-# The state `time` installs it only on a board without another NTP client.
-DEPENDS_ON_THE_BOARD = {"systemd-timesyncd"}
+# Installed only on a board without another NTP client, and on one with Wi-Fi. The boards' images have both.
+DEPENDS_ON_THE_BOARD = {"systemd-timesyncd", "iw"}
 
 
 def site_with(settings):
@@ -75,12 +75,12 @@ def installed_by(chunks):
     ("settings", "name"),
     [
         ({}, "pi1"),
-        ({"swarm": {"enabled": False}}, "pi1"),
+        ({"swarm": {"enabled": False}, "upgrades": {"security": False}}, "pi1"),
         (EVERYTHING, "pi1"),
         (EVERYTHING, "pi2"),
         (EVERYTHING, "pi4"),
     ],
-    ids=["plain", "no swarm", "master", "deputy", "worker"],
+    ids=["plain", "no swarm or updates", "master", "deputy", "worker"],
 )
 def test_the_selection_is_that_of_the_states(highstate, settings, name):
     site, settings = site_with(settings)
@@ -89,7 +89,9 @@ def test_the_selection_is_that_of_the_states(highstate, settings, name):
     assert {*selected.packages, *selected.docker.packages} == installed_by(chunks)
 
     drop_ins = {chunk["name"] for chunk in chunks if chunk.get("source") == "salt://packages/files/unused-unit.conf"}
-    assert set(selected.drop_ins.values()) == drop_ins
+    if site.upgrades.security:
+        drop_ins |= {chunk["name"] for chunk in chunks if chunk["__id__"] == "upgrades.config"}
+    assert {drop_in.path for drop_in in selected.drop_ins.values()} == drop_ins
     (repository,) = (chunk for chunk in chunks if chunk["__id__"] == "docker.repository")
     assert selected.docker.uris["trixie"] == repository["uri"]
 

@@ -9,7 +9,7 @@ from omega.core import layout
 from omega.docker import packages as docker_packages
 from rpiomega.node import preinstall, salt_onedir
 from rpiomega.node.board import Board
-from rpiomega.node.preinstall import Preinstall, VendorDocker
+from rpiomega.node.preinstall import DropIn, Preinstall, VendorDocker
 from rpiomega.node.salt_onedir import AptRepository, Onedir
 from rpiomega.node.shell import ShellResult
 
@@ -17,7 +17,7 @@ KEY_URL = (Path(__file__).parents[1] / "data/signing-key.asc").as_uri()
 FINGERPRINT = "8C0A2905CB4B81EFD65769070A5492EAC361C6AB"
 DOCKER = VendorDocker({"trixie": "http://docker.test"}, KEY_URL, FINGERPRINT, [], ["docker-ce"], ["docker.io"], "")
 DROP_IN = "/etc/systemd/system/haproxy.service.d/rpiomega.conf"
-DESIRED = Preinstall({"git": "", "haproxy": "", "restic": "0.17.0"}, {"haproxy": DROP_IN}, "off\n", DOCKER)
+DESIRED = Preinstall({"git": "", "haproxy": "", "restic": "0.17.0"}, {"haproxy": DropIn(DROP_IN, "off\n")}, DOCKER)
 
 
 class System:

@@ -87,7 +87,7 @@ def test_the_example_file_is_valid_and_its_defaults_are_the_schemas():
         (("docker", "version"), "newest", "docker.version", "format"),
         (("packages", "roles"), {"boss": ["vim"]}, "packages.roles.boss", "choice"),
         (("upgrades", "start"), "25:00", "upgrades.start", "format"),
-        (("upgrades",), {"security": True, "gap": 721}, "upgrades.gap", "range"),
+        (("upgrades",), {"reboot": True, "gap": 721}, "upgrades.gap", "range"),
         (("upgrades", "hold"), ["*"], "upgrades.hold.0", "format"),
         (("journal", "max_use"), "64MB", "journal.max_use", "format"),
         (("cache", "image"), "registry:3", "cache.image", "unused"),

@@ -5,7 +5,6 @@ import re
 import pytest
 
 UNITS = {"": 1, "K": 1 << 10, "M": 1 << 20, "G": 1 << 30}
-FOLDERS = {"volatile": "/run/log/journal", "persistent": "/var/log/journal"}
 
 
 def size(text):
@@ -17,15 +16,14 @@ def test_the_journal_uses_the_configured_storage(host, site):
     storage = site["journal"]["storage"]
     if storage == "keep":
         pytest.skip("not managed by the site file")
-    if storage == "persistent":
-        mount = host.check_output("findmnt --noheadings --output FSTYPE,SOURCE --target /var/log")
-        assert not re.search("tmpfs|zram", mount), f"/var/log is in memory ({mount})"
     # Use journald's open files, because the other folder may be left over from an earlier setting.
     actual = host.run("readlink /proc/$(systemctl show --property=MainPID --value systemd-journald)/fd/*").stdout
     files = [path for path in actual.splitlines() if path.endswith(".journal")]
-    wrong = [path for path in files if not path.startswith(FOLDERS[storage])]
     assert files, "journald has no file open"
-    assert wrong == [], f"journald writes to {wrong[0]}"
+    for path in files:
+        mount = host.check_output("findmnt --noheadings --output FSTYPE,SOURCE --target %s", path)
+        is_in_memory = bool(re.search("tmpfs|zram", mount))
+        assert is_in_memory == (storage == "volatile"), f"journald writes to {path} ({mount})"
 
 
 def test_the_journal_has_the_configured_size_limit(host, site):

@@ -46,6 +46,8 @@ def planned(host, timer):
 
 def test_updates_come_from_security_archives_only(settings, site):
     allowed = site["upgrades"]["origins"] + site["upgrades"]["board_origins"]
+    if site["upgrades"]["reboot"]:
+        allowed += site["upgrades"]["reboot_origins"]
     for origin in listed(settings, "Origins-Pattern") + listed(settings, "Allowed-Origins"):
         assert "-security" in origin or origin in allowed, f"updates also come from {origin}"
     assert listed(settings, "Origins-Pattern"), "no origin is configured"
