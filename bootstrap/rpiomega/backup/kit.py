@@ -6,6 +6,7 @@ import io
 import re
 import shlex
 import time
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -39,6 +40,12 @@ LABELS = {  # label on the page -> field
     "master": "master",
     "nodes": "nodes",
 }
+_LINES = {**LABELS, formats.KEY: formats.KEY, "check": "check"}
+_FIELDS = {label.replace(" ", ""): field for label, field in _LINES.items()}
+_CASE_SENSITIVE = ("disk", "bucket", "endpoint", "region", "key_id", "key")
+# How the prose of PAGE begins, above and below the lines.
+_PAGE_START = ("rpiomega recovery kit", "anyone with this page")
+_PAGE_END = "test the kit now"
 PATTERNS = {
     "disk": backup_disk.LOCATION.pattern,
     "endpoint": r"https?://[^\s/@]+/?",
@@ -209,9 +216,10 @@ def render_qr_code(kit: Kit) -> str:
 def parse(text: str) -> Kit:
     """Return the kit in a page, in lines typed from a page, or in the text of a QR code. No error quotes a secret.
 
-    :raises Refused: ``missing_field``, ``invalid_field``, ``checksum``, ``newer_format``; see also `phrase.parse`
+    :raises Refused: ``unknown_line``, ``repeated_line``, ``missing_field``, ``invalid_field``, ``checksum``,
+        ``newer_format``; see also `phrase.parse`
     """
-    kit: Kit = formats.RECOVERY_KIT.read(_parse_lines(text), "the recovery kit")
+    kit = _parse_lines(text)
     optional = ["disk"]
     if "disk" in kit and not kit.keys() & set(recovery_kit.BUCKET_FIELDS):
         optional += recovery_kit.BUCKET_FIELDS
@@ -227,9 +235,10 @@ def parse(text: str) -> Kit:
     for name in (kit["master"], *kit["nodes"]):
         if not re.fullmatch(r"[a-z0-9][a-z0-9-]*", name):
             raise Refused("invalid_field", f"{name} is not a valid node name", COMPARE_HINT)
-    checksum = kit.pop("check", "")
-    if checksum and checksum != _checksum(kit):
-        hint = "compare disk, key, endpoint, master and nodes with the printed page"
+    checksum = kit.pop("check", None)
+    if checksum is not None and checksum != _checksum(kit):
+        typed = [label for label, field in LABELS.items() if field in kit and field != "recovery"]
+        hint = f"a line is missing or mistyped: compare {', '.join(typed)} and check with the printed page"
         raise Refused("checksum", "the kit does not match its line `check:`", hint)
     return kit
 
@@ -253,11 +262,47 @@ def _format_lines(kit: Kit) -> str:
 
 
 def _parse_lines(text: str) -> Kit:
-    labels = "|".join([*LABELS, "check"])
+    """Return the fields of the lines, as people type them. Raise Refused for a line that is not understood."""
     kit: Kit = {}
-    for label, value in re.findall(rf"^({labels}):[ \t]*(\S.*?)[ \t\r]*$", text, re.MULTILINE):
-        kit.setdefault(LABELS.get(label, label), value)
+    unknown = []
+    for number, line in _typed_lines(text):
+        label, colon, value = line.partition(":")
+        field = _FIELDS.get(re.sub(r"[\s_-]", "", label.lower())) if colon else None
+        if field:
+            value = _normalized(field, value)
+            if kit.setdefault(field, value) != value:
+                raise Refused("repeated_line", f"line {number} of the kit contradicts an earlier line", COMPARE_HINT)
+        elif not colon and list(kit)[-1:] == ["recovery"] and len(kit["recovery"].split()) < phrase.WORDS:
+            kit["recovery"] += f" {_normalized('recovery', line)}"
+        else:
+            unknown.append(number)
+
+    if formats.KEY in kit:
+        if not re.fullmatch("[1-9][0-9]{0,8}", kit[formats.KEY]):
+            raise Refused("invalid_field", f"the kit's line `{formats.KEY}:` has no number", COMPARE_HINT)
+        kit[formats.KEY] = int(kit[formats.KEY])
     kit["nodes"] = kit.get("nodes", "").split()
-    if version := re.search(rf"^{formats.KEY}:[ \t]*([0-9]{{1,9}})", text, re.MULTILINE):
-        kit[formats.KEY] = int(version[1])
+    kit = formats.RECOVERY_KIT.read(kit, "the recovery kit")  # first, since a newer kit may have other lines
+    if unknown:
+        hint = f"save it as plain UTF-8 text, and begin each line with one of these and a colon: {', '.join(_LINES)}"
+        raise Refused("unknown_line", f"line {unknown[0]} of the kit is not understood", hint)
     return kit
+
+
+def _typed_lines(text: str) -> Iterator[tuple[int, str]]:
+    """Yield (number, line), without empty lines, comments, and the prose of a whole page."""
+    for number, line in enumerate(text.removeprefix("\ufeff").splitlines(), 1):
+        line = line.strip()
+        if line.lower().startswith(_PAGE_END):
+            return
+        if line and not line.lower().startswith(("#", *_PAGE_START)):
+            yield number, line
+
+
+def _normalized(field: str, value: str) -> str:
+    if field in ("recovery", "nodes"):
+        words = re.sub(r"\b[0-9]+[.)]|[,;]", " ", value).split()  # people number the words
+        return " ".join(words).lower()
+    if field in ("key", "key_id", "check"):
+        value = "".join(value.split())  # people type these in groups
+    return value.strip() if field in _CASE_SENSITIVE else value.strip().lower()

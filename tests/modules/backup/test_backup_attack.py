@@ -229,7 +229,7 @@ def test_a_kit_is_read_back_from_page_and_code():
         (lambda page, made: page.replace(made["recovery"].split()[3], "zzzz", 1), "unknown_word"),
         (lambda page, made: page.replace(made["recovery"], made["recovery"].rpartition(" ")[0]), "word_count"),
         (lambda page, made: page.replace("pi1\nnodes:", "pi2\nnodes:"), "checksum"),
-        (lambda page, made: page.replace("bucket:", "bukcet:"), "missing_field"),
+        (lambda page, made: page.replace("bucket:", "bukcet:"), "unknown_line"),
         (lambda page, made: page.replace("pi1 pi2", "pi1 -rf"), "invalid_field"),
     ],
 )
