@@ -83,6 +83,8 @@ FUNCTIONS = (
     "omega.apps.node.transfer.directory.checksum_original",
     "omega.apps.node.transfer.directory.list_changes",
     "omega.apps.node.transfer.directory.read_state",
+    "omega.apps.node.transfer.export.locate",
+    "omega.apps.node.transfer.export.survey",
     "omega.apps.node.transfer.rsync.install_packages",
     "omega.apps.node.url_probe.request_all",
     "omega.apps.node.web_ports.find",
