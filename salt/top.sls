@@ -12,6 +12,7 @@ base:
     - admins
     - packages.proxy
     - arp
+    - wifi
     - time
     - journal
     - minion

@@ -33,3 +33,4 @@ include:
   - journal.clean
   - time.clean
   - arp.clean
+  - wifi.clean
