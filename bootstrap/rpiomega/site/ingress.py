@@ -47,8 +47,8 @@ class Ingress(Section):
         "private", description="Whether the page at https://CLUSTER.local asks private clients for a password."
     )
     private_networks: list[SourceNetwork] = Field(
-        ["100.64.0.0/10"],
+        [],
         description="Clients that reach every route, besides the nodes' network and the private address ranges. "
-        "The default is the range of Tailscale and NetBird.",
+        "Tailscale or NetBird on a node itself needs the addresses of your devices here.",
     )
     image: Image = Field("traefik:v3.7.20", description="Traefik's image; Docker 29 requires 3.6.1 or newer.")
