@@ -102,5 +102,4 @@ nav:
       - explanation/reliability.md
       - security.md
       - explanation/benchmarks.md
-      - explanation/studies.md
       - explanation/limits.md

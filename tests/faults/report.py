@@ -1,7 +1,6 @@
-"""Put the measured table into docs/explanation/reliability.md: `python -m tests.faults.report [results.json ...]`.
+"""Print the results of `make faults` as a Markdown table: `python -m tests.faults.report [results.json ...]`.
 
-Takes what `make faults` has recorded (default: .lab/faults-results/results.json) and writes the lines between two
-marks.
+The default is .lab/faults-results/results.json.
 """
 
 from __future__ import annotations
@@ -16,8 +15,6 @@ sys.path.insert(0, str(Path(__file__).parent))
 
 import results  # beside this file
 
-PAGE = results.ROOT / "docs/explanation/reliability.md"
-BEGIN, END = "<!-- begin of the table: python -m tests.faults.report -->", "<!-- end of the table -->"
 # The checks of invariants.check_group.
 GROUP = "no secret found by its value, nothing changed by a second apply, nothing written by test=True"
 HEALED = "healthy after healing, s"
@@ -100,18 +97,15 @@ def summary(known: dict[str, dict]) -> str:
 
 
 def main(paths: list[str]) -> None:
-    """Write the page."""
+    """Print the table."""
     known = {} if paths else results.load()
     for path in paths:
         known |= json.loads(Path(path).read_text())
     if not known:
         sys.exit(f"{results.path()} has no results: run `make faults` first")
-    text = PAGE.read_text()
-    before, after = text.index(BEGIN) + len(BEGIN), text.index(END)
     more = [textwrap.fill(line, 120, subsequent_indent="  ", break_on_hyphens=False) for line in others(known)]
     table = "\n".join([textwrap.fill(summary(known), 120), "", HEAD, *lines(known), *([""] if more else []), *more])
-    PAGE.write_text(f"{text[:before]}\n{table}\n{text[after:]}")
-    print(f"{PAGE.relative_to(results.ROOT)}: {len(known)} results")
+    print(table)
 
 
 if __name__ == "__main__":

@@ -1,7 +1,6 @@
 """The fault table and its results: `.lab/<lab>-results/results.json`, one entry per test, written as it ends.
 
-`rpiomega lab down` keeps that directory. `tests.faults.report` generates the table in docs/explanation/reliability.md
-from it.
+`rpiomega lab down` keeps that directory. `tests.faults.report` prints it as a table.
 """
 
 from __future__ import annotations

@@ -42,7 +42,7 @@ def userland(node: str, facts: BootFacts) -> Iterator[Finding]:
 
 
 def memory(node: SiteNode, total_mb: int, site: Site) -> Iterator[Finding]:
-    """Check that a board has enough memory for its roles. The usage is that in docs/explanation/studies.md."""
+    """Check that a board has enough memory for its roles. The usage is that in docs/explanation/benchmarks.md."""
     is_master = node.name == site.master.name
     if total_mb < MANAGER_MEMORY_MB and (is_master or "manager" in node.roles):
         role, usage = ("the master", 550) if is_master else ("a manager", 300)
