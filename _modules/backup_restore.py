@@ -208,13 +208,14 @@ def _read_contents(apps, app, repository, ids):
 
 
 @execution.errors_of_node
-def stage(version, snapshots, trees, places):
+def stage(version, snapshots, trees, places, libraries=()):
     """Write an app's data from a backup beside its live data. `rpiomega restore app` calls this before its release.
 
     :param version: the text of the version that will run on it
     :param snapshots: the IDs of the backup's snapshots in this node's repository
     :param trees: as from `app_contents`, but with this node's real paths
     :param places: dict: for each tree's path, the path that gets its content; whatever is there is deleted
+    :param libraries: the paths of those trees of which only the files are written that this node lacks
     :return: True
     :raises CommandExecutionError: not enough space; the backup is damaged; another backup, restore or drill is running
 
@@ -228,7 +229,8 @@ def stage(version, snapshots, trees, places):
     found = history.snapshots(restic.node_repository(), snapshots)
     trees = [Tree(**tree) for tree in trees]
     with _engine() as client:
-        staging.Staging(parsed, trees, places, client, settings.BackupDirs(), settings.load().exclude).run(found)
+        exclude = settings.load().exclude
+        staging.Staging(parsed, trees, places, client, settings.BackupDirs(), exclude, libraries).run(found)
     return True
 
 

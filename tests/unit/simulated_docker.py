@@ -8,6 +8,7 @@ from omega.apps import naming
 from omega.apps.node import journal, lease, local_names, logs, preflight, readiness, replicas, runtime
 from omega.apps.node.images import durable_pull, registry
 from omega.apps.node.runtime import App, AppError
+from omega.apps.ownership import OWN
 from omega.apps.version import AppVersion, keep_in_folder
 from omega.core import events, files, layout, mounts, service_data
 
@@ -17,7 +18,7 @@ STATUS = {"crashing": "Exited (1)", "slow": "Up (health: starting)", "unhealthy"
 
 
 def version_of(image="old", binds=(), service=None, **fields):
-    """Return the app shop: the service web with this image and these paths, and the service db with a volume."""
+    """Return the app shop: the service web with this image and its own paths, and the service db with a volume."""
     web = [{"type": "bind", "source": str(path), "target": str(path)} for path in binds]
     db = [{"type": "volume", "source": "db", "target": "/db"}]
     compose = {
@@ -30,6 +31,7 @@ def version_of(image="old", binds=(), service=None, **fields):
         "networks": {"default": {"name": "shop_default"}},
     }
     keep_in_folder(compose, "db")
+    fields.setdefault("uses", dict.fromkeys(map(str, binds), OWN))
     return AppVersion(compose, **fields).with_images({}, {})
 
 

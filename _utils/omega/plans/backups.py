@@ -86,7 +86,13 @@ def provide(cluster: Cluster, app: str, backup: AppBackup, node: str, path: str 
 
 
 def stage(
-    cluster: Cluster, node: str, version: AppVersion, snapshots: list[str], trees: list[Tree], places: dict[str, str]
+    cluster: Cluster,
+    node: str,
+    version: AppVersion,
+    snapshots: list[str],
+    trees: list[Tree],
+    places: dict[str, str],
+    libraries: Collection[str] = (),
 ) -> None:
     """
     Write the verified content of trees beside the live data, which may be in use; see `omega.restore.staging`.
@@ -94,14 +100,17 @@ def stage(
     :param snapshots: from `provide`
     :param trees: with the node's real paths, each within the `BackupContents`
     :param places: {a tree's path: where its content goes}, on the same file system
+    :param libraries: the paths of those trees of which the node needs only the files that it lacks
     :raises Failure: the backup is damaged, or does not fit; another call continues the download
     """
-    arguments = {
+    arguments: dict[str, Any] = {
         "version": version.without_settings().to_text(),
         "snapshots": snapshots,
         "trees": [asdict(tree) for tree in trees],
         "places": places,
     }
+    if libraries:
+        arguments["libraries"] = list(libraries)
     cluster.call_salt(node, "backup_restore.stage", arguments, local=True, detach=True)
 
 

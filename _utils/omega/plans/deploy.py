@@ -81,11 +81,9 @@ def with_uses(cluster: Cluster, node: str, version: AppVersion, old: AppVersion 
         question = f"Is {path} a library, such as photos or films, which a rollback or a restore must not rewind?"
         if path in guesses and cluster.ask(question, guesses[path]):
             uses[path] = ownership.LIBRARY
-            cluster.say(
-                f"{path} is a library: rollbacks and restores leave it as it is (`rpiomega help data libraries`)"
-            )
+            cluster.say(f"{path} is a library: no rollback or restore rewinds it (`rpiomega help data libraries`)")
         else:
-            uses[path] = ownership.OWN
+            uses[path] = ownership.OWN if guesses.get(path, True) else libraries.UNDECIDED
             cluster.say(f"{path} is the app's data: rollbacks and restores include it (`rpiomega help data libraries`)")
     return replace(version, uses=uses)
 

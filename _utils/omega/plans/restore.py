@@ -8,15 +8,17 @@ from __future__ import annotations
 
 import time
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
-from omega.apps.node import control, preflight, release
+from omega.apps.node import control, kept, preflight, release
 from omega.apps.node.checkpoints import proposals, store
 from omega.apps.node.checkpoints.model import INCOMING, Proposal
 from omega.apps.node.images.images import ImageFacts
 from omega.apps.records import history
 from omega.apps.records.placement_history import AppBackup
 from omega.apps.records.record_store import AppRecord
+from omega.apps.trees import Tree
+from omega.core import units
 from omega.core.errors import BadInput, Failure, Refused
 from omega.plans import backups, gate
 from omega.plans.attempt import Attempt, add_data, describe_fate
@@ -199,11 +201,14 @@ def plan_restore(facts: RestoreFacts, options: AppRestoreOptions) -> Plan:
     fallback = current if facts.has_way_back else None
     start = RestoredRelease(target, current, fallback, "was restored", has_label=facts.has_label)
     add_data(plan, start, facts.proposal)
-    if facts.proposal.left:
-        plan.notes.append(f"note: for files of a library: rpiomega restore file {start.app}:PATH")
+    if facts.proposal.left or facts.proposal.libraries:
+        plan.notes.append(f"note: to replace a file of a library: rpiomega restore file {start.app}:PATH")
     if facts.has_label:
         plan.notes.append(describe_fate(start, facts.backup.time))
-    plan.operations += [Stage(facts.backup, start), Attempt(start, history.RESTORE, facts.images)]
+    plan.operations += [
+        Stage(facts.backup, start, facts.proposal.libraries),
+        Attempt(start, history.RESTORE, facts.images),
+    ]
     return plan
 
 
@@ -232,21 +237,31 @@ class RestoredRelease(Release):
 
 @dataclass
 class Stage(Operation):
-    """Writes a backup beside the app's data. That may take hours, while the app runs."""
+    """
+    Writes a backup beside the app's data. That may take hours, while the app runs.
+
+    The `libraries` get their missing files at once: those belong to no version, and the app may need them.
+    """
 
     backup: AppBackup
     release: Release
+    libraries: list[Tree] = field(default_factory=list)
 
     def describe(self) -> list[str]:
         node = self.release.record.node
         phrases = [] if self.backup.repository == node else [f"copy that backup to the repository of {node}"]
-        return [*phrases, f"download and verify it on {node}"]
+        phrases.append(f"download and verify it on {node}")
+        return phrases + [f"add the missing files to {tree.path}, and replace none" for tree in self.libraries]
 
     def run(self, cluster: Cluster) -> None:
         app = self.release.app
         record = self.release.record
-        trees = self.release.trees
+        trees = [*self.release.trees, *self.libraries]
         incoming = cluster.call(record.node, store.open_incoming, app, trees, self.backup.node, self.backup.time)
         snapshots = backups.provide(cluster, app, self.backup, record.node)
-        backups.stage(cluster, record.node, record.version, snapshots, trees, incoming.places(trees))
+        paths = [tree.path for tree in self.libraries]
+        backups.stage(cluster, record.node, record.version, snapshots, trees, incoming.places(trees), paths)
+        for tree in self.libraries:
+            count = cluster.call(record.node, kept.add_missing, app, incoming.id, tree.path)
+            cluster.say(f"added {units.count(count, 'missing file')} to {tree.path}")
         self.release.source = incoming.id

@@ -70,7 +70,7 @@ class SavedData:
             return 2 * int(self.manifest["dump"]["size"])  # with the indexes
         if catalog.data_paths(self.snapshot) == [part.path] and not part.excluded and "summary" in self.snapshot:
             return catalog.size_of(self.snapshot)
-        arguments = [*_restore_arguments(self.snapshot, [part]), "--dry-run", "--target", "/nonexistent"]
+        arguments = [*restore_arguments(self.snapshot, [part]), "--dry-run", "--target", "/nonexistent"]
         events = restic.run(history.source(self.snapshot), arguments)
         return sum(int(event.get("total_bytes", 0)) for event in events if event.get("message_type") == "summary")
 
@@ -167,14 +167,15 @@ def download(
     :param options: of `restic restore`
     :raises Failure: RestoreError (damaged) if a tree is missing or a link; see also `restic.run`
     """
-    arguments = [*_restore_arguments(snapshot, sources), *options, "--sparse", "--target", root]
+    arguments = [*restore_arguments(snapshot, sources), *options, "--sparse", "--target", root]
     restic.run(history.source(snapshot), arguments, on_event)
     for source in sources:
         if not os.path.exists(without_links(root, source.path)):
             raise RestoreError("damaged", "missing in its snapshot", "choose another backup with --at", source.path)
 
 
-def _restore_arguments(snapshot: dict[str, Any], sources: Sequence[Tree]) -> list[str]:
+def restore_arguments(snapshot: dict[str, Any], sources: Sequence[Tree]) -> list[str]:
+    """Return the command of restic that selects some trees of a snapshot, without a target."""
     patterns = fetch.all_but({source.path for source in sources})  # restic refuses --include beside --exclude
     patterns += [restic.escape_pattern(path) for source in sources for path in source.excluded_paths]
     return ["restore", snapshot["id"], *(f"--exclude={pattern}" for pattern in patterns)]

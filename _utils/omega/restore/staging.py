@@ -27,13 +27,13 @@ from omega.backup.facts import volume_path
 from omega.backup.groups import STAGING
 from omega.backup.lock import run_lock
 from omega.backup.settings import BackupDirs
-from omega.core import files, job
+from omega.core import files, job, units
 from omega.core.errors import Failure
 from omega.core.service_data import within
 from omega.docker.engine import api_errors
 from omega.repository import catalog, manifest, restic
 from omega.repository.errors import RestoreError, disk_errors
-from omega.restore import app_data, dump, fetch, ssh_keys, volume
+from omega.restore import additions, app_data, dump, fetch, ssh_keys, volume
 from omega.restore.app_data import SavedData, without_links
 from omega.restore.common import progress_callback
 from omega.restore.destinations import Destinations, copy_reserved, remove_privileges
@@ -87,6 +87,7 @@ class Staging:
 
     :param places: {a tree's path: where its content goes}, on the same file system. A place may be inside another
     :param exclude: the node's ``backup.exclude``
+    :param libraries: the paths of those trees of which only the files are staged that the node lacks
     """
 
     version: AppVersion
@@ -95,6 +96,7 @@ class Staging:
     client: DockerClient
     dirs: BackupDirs
     exclude: Sequence[str] = ()
+    libraries: Sequence[str] = ()
 
     def run(self, snapshots: Sequence[dict[str, Any]]) -> None:
         """
@@ -110,10 +112,14 @@ class Staging:
             by_tree = {tree.path: parts_of(tree, data, self._work_folder(tree)) for tree in self.trees}
             parts = [part for group in by_tree.values() for part in group]
             self._remove_leftovers(parts)
-            self._download(parts)
-            for items in app_data.by_snapshot([part.item for part in parts if part.item.is_dump]):
-                self._load_dump(items[0], parts)
+            replacing = [part for path, group in by_tree.items() if path not in self.libraries for part in group]
+            self._download(replacing)
+            for items in app_data.by_snapshot([part.item for part in replacing if part.item.is_dump]):
+                self._load_dump(items[0], replacing)
             for tree in sorted(self.trees, key=lambda tree: tree.path):
+                if tree.path in self.libraries:
+                    self._stage_missing(tree, by_tree[tree.path], destinations)
+                    continue
                 self._assemble(tree, by_tree[tree.path])
                 self._sanitize(tree, destinations)
                 self._link_unsaved(tree, by_tree[tree.path])
@@ -176,7 +182,7 @@ class Staging:
         required: Counter[int] = Counter()
         for part, size in zip(parts, sizes):
             device = os.stat(part.work).st_dev
-            required[device] += size - sum(status.st_blocks * 512 for _, status in Tree(part.root).files())
+            required[device] += size - _allocated_bytes(part.root)
             hint = "free some space, since the current data is kept too; see `rpiomega kept ls`"
             fetch.require_space(part.work, required[device], part.tree.path, hint)
         for part, size in zip(parts, sizes):
@@ -184,6 +190,28 @@ class Staging:
                 progress = progress_callback(self.dirs, part.tree.path, size)
                 app_data.download(part.item.snapshot, [part.source], part.root, ["--verify", "--delete"], progress)
                 _report(remove_privileges(part.restored(part.tree.path)))  # before a dump's container mounts it
+
+    def _stage_missing(self, tree: Tree, parts: list[TreePart], destinations: Destinations) -> None:
+        for part in parts:
+            if part.item.is_dump:
+                job.note(f"{part.tree.path} gets no files: the backup has a database's dump of it")
+                continue
+            missing = additions.find_missing(part.item.snapshot, part.source, part.tree.path)
+            if missing.withheld:
+                count = units.count(len(missing.withheld), "file")
+                job.note(f"leaving out {count} that would damage a present database, such as {missing.withheld[0]!a}")
+            if not missing.paths:
+                continue
+            required = missing.size - _allocated_bytes(part.root)
+            fetch.require_space(part.work, required, part.tree.path, "free some space; see `rpiomega kept ls`")
+            progress = progress_callback(self.dirs, part.tree.path, missing.size)
+            additions.download(part.item.snapshot, missing, part.root, progress)
+            app_data.move(part.restored(part.tree.path), self._staged(tree, part.tree.path))
+        place = self.places[tree.path]
+        if os.path.lexists(place):
+            _report(remove_privileges(place))
+            actions, _ = destinations.protect(tree.path, place)
+            _report(actions)
 
     def _load_dump(self, item: SavedData, parts: list[TreePart]) -> None:
         loaded = [part for part in parts if part.item.snapshot is item.snapshot]
@@ -256,6 +284,10 @@ class Staging:
             self._create_directory(tree, os.path.dirname(path))
             app_data.create_like(path, staged)
         return staged
+
+
+def _allocated_bytes(path: str) -> int:
+    return sum(status.st_blocks * 512 for _, status in Tree(path).files())
 
 
 def _report(actions: list[str]) -> None:

@@ -25,7 +25,7 @@ from omega.backup import history, releases
 from omega.core import files, layout, rpc
 from omega.plans import backups
 from omega.repository import catalog
-from omega.restore import app_data, fetch
+from omega.restore import additions, app_data, fetch
 from omega.restore.common import RestoreOptions
 from omega.restore.file import restore_file
 from omega.restore.node import NodeRestore
@@ -75,10 +75,10 @@ class Shop:
     def place(self, path):
         return Path(f"{self.root}/kept{path}")
 
-    def stage(self, *trees, exclude=()):
+    def stage(self, *trees, exclude=(), libraries=()):
         places = {tree.path: str(self.place(tree.path)) for tree in trees}
         version = self.version.without_settings()
-        Staging(version, trees, places, self.node.client, self.node.dirs, exclude).run(self.snapshots)
+        Staging(version, trees, places, self.node.client, self.node.dirs, exclude, libraries).run(self.snapshots)
 
     def staged(self):
         top = self.place(self.root)
@@ -191,6 +191,25 @@ def test_an_interrupted_staging_continues_in_the_space_that_is_left(shop, monkey
     shop.stage(tree)
     assert shop.staged() == {"media/film"}
     assert shop.place(shop.media / "film").read_bytes() == content
+
+
+def test_of_a_library_only_the_missing_files_are_staged(shop, monkeypatch):
+    monkeypatch.setattr(additions, "BATCH_SIZE", 2)
+    lost = {"lost [1]*.jpg", "album/lost.jpg", "lost/a/b.jpg", "lost.db", "lost.db-wal"}
+    left_out = {"lost/index/rows", "linked/photo", "present.db-wal", "pg/base/table"}
+    for name in (*lost, *left_out, "album/present.jpg", "present.db", "pg/PG_VERSION"):
+        files.write(f"{shop.media}/{name}", "saved")
+    (shop.media / "lost.db").chmod(0o4755)
+    (shop.media / "link").symlink_to("film")
+    shop.back_up()
+    for name in (*lost, *left_out, "link", "lost", "linked"):
+        files.remove_tree(shop.media / name)
+    (shop.media / "linked").symlink_to(shop.root)
+    (shop.media / "film").write_text("newer")
+
+    shop.stage(Tree(str(shop.media), ["lost/index"]), libraries=[str(shop.media)])
+    assert shop.staged() == {f"media/{name}" for name in (*lost, "link")}
+    assert not shop.place(shop.media / "lost.db").stat().st_mode & stat.S_ISUID
 
 
 def test_no_other_restore_replaces_the_data_of_an_installed_app(shop):

@@ -162,16 +162,6 @@ def test_a_restored_version_that_fails_gives_way_to_the_present_one(node, photos
     assert [item.reason for item in store.read_all("shop")] == [FAILED]
 
 
-@pytest.mark.parametrize("has_files", [True, False])
-def test_a_library_is_restored_only_if_it_is_empty(node, photos, has_files):
-    version = version_of(binds=[photos], uses={str(photos): LIBRARY})
-    activate(version)
-    if has_files:
-        write(photos / "a.jpg")
-    assert not release.activate(version, stage(node, version, photos)).error
-    assert os.listdir(photos) == (["a.jpg"] if has_files else ["day"])
-
-
 def test_a_path_that_gets_a_second_writer_after_the_plan_is_not_replaced(node, photos):
     scan = write(photos / "inbox/scan")
     version = version_of(binds=[photos])

@@ -23,6 +23,7 @@ from simulated_apps import (
     version_of,
 )
 
+from omega.apps.node.checkpoints.libraries import UNDECIDED
 from omega.apps.node.images.images import Resolution
 from omega.apps.node.images.registry_errors import NOT_FOUND, UNREACHABLE, RegistryProblem
 from omega.apps.node.preflight import NodeReport
@@ -156,7 +157,7 @@ def test_a_node_cannot_finish_a_deployment_that_has_failed():
 
 
 @pytest.mark.parametrize(
-    ("answer", "photos", "rows"), [(None, LIBRARY, OWN), (True, LIBRARY, LIBRARY), (False, OWN, OWN)]
+    ("answer", "photos", "rows"), [(None, LIBRARY, UNDECIDED), (True, LIBRARY, LIBRARY), (False, OWN, UNDECIDED)]
 )
 def test_the_owner_is_asked_once_whether_a_host_path_is_a_library(answer, photos, rows):
     cluster = SimulatedCluster()

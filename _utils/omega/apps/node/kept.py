@@ -141,6 +141,17 @@ def put_back(name: str, checkpoint_id: str) -> int:
         return sum(counts.values())
 
 
+def add_missing(name: str, checkpoint_id: str, path: str) -> int:
+    """Move what a restore has staged for a library into it, without replacing a file. Return the number of files."""
+    app = App(name)
+    with app.locked():
+        incoming = store.find(app, checkpoint_id)
+        trees = [tree for tree in store.current_trees(app, incoming) if tree.path == path]
+        count = sum(aside.add_tree(replace(tree, path=incoming.place_of(path)), path) for tree in trees)
+        os.sync()
+        return count
+
+
 def _writable_trees(app: App, checkpoint: Checkpoint) -> list[Tree]:
     """Return the trees of a checkpoint, without the paths that have become the own data of another app."""
     if not checkpoint.folders:

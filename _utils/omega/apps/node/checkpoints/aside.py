@@ -67,6 +67,28 @@ def _merge(source: str, target: str, excluded: Collection[str]) -> None:
             move(old, new)
 
 
+def add_tree(source: Tree, target: str) -> int:
+    """Move those entries of a tree whose places in `target` are free, and return the number of their files."""
+    require_no_link(os.path.dirname(source.path))
+    if not os.path.lexists(source.path):
+        return 0
+    if not os.path.lexists(target):
+        count = sum(1 for _ in source.files())
+        if source.excluded:
+            move_tree(source, target)
+        else:
+            move(source.path, target)
+        return count
+    if not (is_directory(source.path) and is_directory(target)):
+        return 0
+    count = 0
+    for name in sorted(os.listdir(source.path)):
+        path = os.path.join(source.path, name)
+        if source.covers(path):
+            count += add_tree(Tree(path).without(source.excluded_paths), os.path.join(target, name))
+    return count
+
+
 def move(source: str, target: str) -> None:
     """Rename a file or directory. If somebody has created `target` meanwhile, it gets a number."""
     mounts.require_none_inside(source)

@@ -1,4 +1,9 @@
-"""Guesses whether a host path is a library, such as photos or films. The owner has the last word."""
+"""
+Guesses whether a mount is a library, such as photos or films, from its files and names. The owner has the last word.
+
+The guess is the same for a volume, a folder of the project and a host path. A mount begins empty, so each release looks
+again.
+"""
 
 from __future__ import annotations
 
@@ -6,16 +11,20 @@ import collections
 import contextlib
 import os
 import re
+from collections.abc import Iterator
+from dataclasses import dataclass
 
-from omega.apps import ownership
+from omega.apps import naming, ownership
 from omega.apps.node import requirements
 from omega.apps.node.checkpoints import scope
+from omega.apps.ownership import LIBRARY, OWN, Claim
 from omega.apps.trees import Tree
 from omega.apps.version import AppVersion
-from omega.core import mounts
-from omega.core.service_data import within
+from omega.core import mounts, service_data
+from omega.core.service_data import DISPOSABLE, SHARED, within
 
-SAMPLE_SIZE = 2000  # entries
+SAMPLE_SIZE = 2000  # files, and directories
+UNDECIDED = "undecided"  # in `AppVersion.uses`: it was no library when the owner was asked, but may become one
 _LIBRARY_NAME = re.compile(
     r"(audio|e)?books?|comics|consume|documents|downloads?|films?|library|media|movies?|music|originals|photos?"
     r"|pictures|podcasts|recordings|series|shared?|shows|torrents|tv(shows)?|uploads?|videos?",
@@ -27,23 +36,63 @@ _MEDIA_FILE = re.compile(
     re.IGNORECASE,
 )
 # SQLite and its like, with their journals; not the thumbnails of Windows.
-_DATABASE_FILE = re.compile(r"(?![Tt]humbs\.db).*\.(db|sqlite3?|rdb|mdb)(-journal|-shm|-wal)?")
+_DATABASE_FILE = re.compile(r"((?![Tt]humbs\.db).*\.(?:db|sqlite3?|rdb|mdb))(-journal|-shm|-wal)?")
 # In the directory of PostgreSQL, MariaDB, MongoDB, and LevelDB or RocksDB.
 _DATABASE_MARKERS = ("PG_VERSION", "ibdata1", "WiredTiger", "CURRENT")
 
 
 def suggest(version: AppVersion, paths: list[str]) -> dict[str, bool]:
-    """Return {path: whether it seems to be a library} for those of a version's host paths that may be one."""
+    """Return {path: whether it seems to be a library} for those of a version's paths that may be one."""
     directories = [path for path in paths if os.path.isdir(path) or not os.path.exists(path)]
-    return {path: _seems_library(version, path) for path in directories}
+    others = scope.foreign_claims(version.name) if directories else []
+    return {path: _seems_library(version, path, others) for path in directories}
 
 
-def _seems_library(version: AppVersion, path: str) -> bool:
+def find_unnamed(*versions: AppVersion) -> set[str]:
+    """Return the paths of an app's writable mounts that look like libraries now, unless the owner has decided."""
+    found = set()
+    decided = {scope.folder_of(versions[0].name), naming.folder_of(versions[0].name)}
+    for version in versions:
+        decided |= {path for path, use in version.uses.items() if use in (OWN, LIBRARY)}
+        decided |= {mount.path for mount in _writable_mounts(version) if mount.label}
+    for version in versions:
+        paths = {mount.path for mount in _writable_mounts(version)} - decided - found
+        found |= {path for path, is_library in suggest(version, sorted(paths)).items() if is_library}
+    return found
+
+
+@dataclass(frozen=True)
+class _WritableMount:
+    """`target`: its path in the container. `name`: of its volume or directory. `label`: the owner's, or ""."""
+
+    path: str
+    target: str
+    name: str
+    label: str
+
+
+def _writable_mounts(version: AppVersion) -> Iterator[_WritableMount]:
+    for service in version.services.values():
+        for mount in service["volumes"]:
+            path = source = mount.get("source", "")
+            name = os.path.basename(source)
+            if mount["type"] == "volume":
+                volume = version.compose["volumes"][source]
+                source = volume["name"]
+                path = service_data.bound_folder(volume.get("driver_opts", {})) or scope.directory_of(source)
+            is_system_path = mount["type"] != "volume" and service_data.is_system_path(path)
+            if path.startswith("/") and not is_system_path and not mount.get("read_only"):
+                kinds = (OWN, LIBRARY, SHARED, DISPOSABLE)
+                label = service_data.exemption(service["labels"], source, mount["target"], kinds)
+                yield _WritableMount(path, mount["target"], name, label)
+
+
+def _seems_library(version: AppVersion, path: str, others: list[Claim]) -> bool:
     real = os.path.realpath(path)
-    others = scope.foreign_claims(version.name)
     if any(claim.path == real for claim in others):
         return True
-    inner = [claim.path for claim in (*others, *ownership.claims_of(version))]
+    inner = [claim.path for claim in others]
+    inner += [os.path.realpath(claim.path) for claim in ownership.claims_of(version)]
     names = _sample(Tree(real).without(inner))
     is_mostly_media = 2 * len(list(filter(_MEDIA_FILE.fullmatch, names))) > len(names)
     has_library_name = _is_named(_LIBRARY_NAME, version, path)
@@ -58,14 +107,14 @@ def _seems_library(version: AppVersion, path: str) -> bool:
 
 
 def _is_named(pattern: re.Pattern[str], version: AppVersion, path: str) -> bool:
-    return any(pattern.fullmatch(os.path.basename(name)) for name in _telling_paths(version, path))
-
-
-def _telling_paths(version: AppVersion, path: str) -> list[str]:
-    """Return a mount's paths in the containers and on the node. A folder with the app's name may have anything."""
-    entries = [mount for service in version.services.values() for mount in service["volumes"]]
-    targets = [mount["target"] for mount in entries if mount.get("source") == path]
-    return targets if os.path.basename(path) == version.name else [*targets, path]
+    """Look at a mount's names in the containers and on the node. A folder with the app's name may have anything."""
+    names = []
+    for mount in _writable_mounts(version):
+        if mount.path == path:
+            names.append(os.path.basename(mount.target))
+            if mount.name != version.name:
+                names.append(mount.name)
+    return any(map(pattern.fullmatch, names))
 
 
 def has_database(tree: Tree) -> bool:
@@ -75,12 +124,24 @@ def has_database(tree: Tree) -> bool:
 
 def is_part_of_database(path: str, root: str) -> bool:
     """Return whether a file at this path below `root` would belong to a database."""
+    return _is_in_database_directory(path, root) or _is_database_name(os.path.basename(path))
+
+
+def joins_database(path: str, root: str) -> bool:
+    """Return whether a file at this path below `root` would belong to a database of which other files are there."""
+    if match := _DATABASE_FILE.fullmatch(os.path.basename(path)):
+        database = os.path.join(os.path.dirname(path), match[1])
+        return any(os.path.lexists(database + suffix) for suffix in ("", "-journal", "-wal"))
+    return _is_in_database_directory(path, root)
+
+
+def _is_in_database_directory(path: str, root: str) -> bool:
     directory = os.path.dirname(path)
     while within(directory, root):
         if any(os.path.exists(os.path.join(directory, name)) for name in _DATABASE_MARKERS):
             return True
         directory = os.path.dirname(directory)
-    return _is_database_name(os.path.basename(path))
+    return False
 
 
 def _is_database_name(name: str) -> bool:
@@ -91,11 +152,11 @@ def _sample(tree: Tree) -> list[str]:
     """Return the names of some files, from the top down."""
     names = []
     pending = collections.deque([tree.path])
-    visited = 0
-    while pending and visited < SAMPLE_SIZE:
+    for _ in range(SAMPLE_SIZE):
+        if not pending or len(names) >= SAMPLE_SIZE:
+            break
         with contextlib.suppress(OSError), os.scandir(pending.popleft()) as entries:
             for entry in entries:
-                visited += 1
                 if entry.name.startswith(".") or not tree.covers(entry.path):
                     continue
                 if entry.is_dir(follow_symlinks=False):

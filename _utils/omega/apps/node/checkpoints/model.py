@@ -136,6 +136,7 @@ class Proposal:
     :param trees: what it saves, and all that it may replace
     :param left: {path that the app can write, but that is not its own: the reason}
     :param lacking: {path or volume of the app's own data that `trees` lacks: the reason}
+    :param libraries: those to which a backup adds the files that they lack
     """
 
     kind: Kind = ""
@@ -143,6 +144,7 @@ class Proposal:
     trees: list[Tree] = field(default_factory=list)
     left: dict[str, str] = field(default_factory=dict)
     lacking: dict[str, str] = field(default_factory=dict)
+    libraries: list[Tree] = field(default_factory=list)
 
     def notes(self) -> list[str]:
         """Return a line for the owner about each of `left`."""

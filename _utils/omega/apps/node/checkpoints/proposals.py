@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+import os
+from dataclasses import dataclass, replace
 
 from omega.apps import ownership
 from omega.apps.node import inspection, replicas, requirements
@@ -18,13 +19,43 @@ from omega.core.service_data import within
 DNS_PORT = 53
 
 
+@dataclass(frozen=True)
+class _Guess:
+    """The versions of a release, with the mounts that look like libraries now as such. `paths`: their real paths."""
+
+    old: AppVersion
+    new: AppVersion
+    paths: set[str]
+
+    @classmethod
+    def of(cls, old: AppVersion, new: AppVersion) -> _Guess:
+        """Look at the writable mounts of both versions."""
+        uses = dict.fromkeys(libraries.find_unnamed(old, new), ownership.LIBRARY)
+        paths = set(map(os.path.realpath, uses))
+        return cls(replace(old, uses=old.uses | uses), replace(new, uses=new.uses | uses), paths)
+
+    def explain(self, proposal: Proposal) -> Proposal:
+        """Return a proposal that names the guesses as such. One with a database needs the owner's word."""
+        if not self.paths:
+            return proposal
+        left = dict(proposal.left)
+        lacking = dict(proposal.lacking)
+        for tree in scope.of(self.new).libraries:
+            if tree.path in self.paths and left.get(tree.path) == "it is a library":
+                left[tree.path] = "it looks like a library (`rpiomega help data libraries`)"
+                if libraries.has_database(tree):
+                    lacking[tree.path] = "it looks like a library, but has a database"
+        return replace(proposal, left=left, lacking=lacking)
+
+
 def for_update(new: AppVersion) -> Proposal:
     """Return the proposal for a version that starts on the current data."""
     old = App(new.name).installed()
     if not old:
         return Proposal()
-    proposal = scope.for_update(old, new)
-    proposal = replace(proposal, lacking=proposal.lacking | _databases_in_libraries(new))
+    guess = _Guess.of(old, new)
+    proposal = guess.explain(scope.for_update(guess.old, guess.new))
+    proposal = replace(proposal, lacking=proposal.lacking | _databases_in_libraries(guess.new))
     return _with_place(proposal, old, new) if proposal.trees else proposal
 
 
@@ -38,7 +69,8 @@ def for_checkpoint(new: AppVersion, checkpoint_id: str) -> Proposal:
             f"{source.name} is from before the app's folder was relocated", f"rpiomega restore app {app.name}"
         )
     available = [tree.without(mounts.known("1")) for tree in source.trees]
-    proposal = scope.for_replacement(old, new, available, fills_gaps=source.kind == ASIDE)
+    guess = _Guess.of(old, new)
+    proposal = guess.explain(scope.for_replacement(guess.old, guess.new, available, fills_gaps=source.kind == ASIDE))
     store.require(app, replace(source, trees=proposal.trees))
     return _by_renaming(proposal, new) if source.kind == ASIDE else _with_place(proposal, old, new)
 
@@ -54,7 +86,9 @@ def for_backup(recorded: AppVersion, new: AppVersion, contents: list[Tree]) -> P
         raise unusable
     old = App(new.name).installed() or recorded
     available = [scope.resolve(tree) for tree in contents]
-    return _by_renaming(scope.for_replacement(old, new, available, fills_gaps=True), new)
+    guess = _Guess.of(old, new)
+    proposal = guess.explain(scope.for_replacement(guess.old, guess.new, available, fills_gaps=True))
+    return _by_renaming(scope.with_additions(proposal, guess.new, available), new)
 
 
 def for_departure(name: str, group: list[str]) -> Proposal:

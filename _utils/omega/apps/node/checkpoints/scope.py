@@ -22,6 +22,8 @@ from omega.core.service_data import DISPOSABLE, SHARED, within
 
 BACKUP_LABEL = "rpiomega.backup"  # see omega.backup.modes
 NOT_BACKED_UP = "its backup mode is `no`"
+_SHARES_IT = "shares it"
+_OTHER_DISK = "it is another file system"
 _COMMON_DIRECTORY = re.compile(r"/(home(/[^/]+)?|media|mnt|opt|root|srv|usr)")
 
 
@@ -32,12 +34,14 @@ class Scope:
 
     :param own: like `libraries` and `left`, from `omega.apps.ownership`
     :param data: the mounted paths in `own`
+    :param inner_libraries: the disks and the file servers' shares below its mounts
     """
 
     own: list[Tree]
     libraries: list[Tree]
     left: dict[str, str]
     data: list[str]
+    inner_libraries: list[Tree]
 
 
 def of(version: AppVersion) -> Scope:
@@ -48,7 +52,10 @@ def of(version: AppVersion) -> Scope:
     own = _split_at_mount_points(ownership.own_trees(app, claims))
     data = [claim.path for claim in mounted if claim.path != folder_of(app) and covered(claim.path, own)]
     libraries = ownership.library_trees(app, claims) + ownership.read_only_trees(_read_only_libraries(version), claims)
-    return Scope(own, libraries, ownership.paths_left(app, claims), data)
+    left = ownership.paths_left(app, claims)
+    inner = {claim.path for claim in claims if claim.reason.endswith((_SHARES_IT, _OTHER_DISK))}
+    inner = inner.intersection(left) - {tree.path for tree in libraries}
+    return Scope(own, libraries, left, data, ownership.read_only_trees(inner, claims))
 
 
 def folder_of(app: str) -> str:
@@ -64,7 +71,8 @@ def for_update(old: AppVersion, new: AppVersion) -> Proposal:
     opted_out = [path for path in _opted_out(new) if covered(path, both)]
     lacking = dict.fromkeys(opted_out, NOT_BACKED_UP) | dict.fromkeys(_remote_volumes(new), "it is not on this node")
     trees = [tree.without(opted_out) for tree in both if tree.path not in opted_out and _can_be_saved(tree)]
-    if not any(covered(path, trees) for path in (*before.data, *after.data)):
+    has_own_data = any(covered(path, trees) for path in (*before.data, *after.data))
+    if not has_own_data and not after.left:  # with only a library, `rollback --with-data` must work too
         trees = []
     left = {path: reason for path, reason in before.left.items() if covered(path, after.own)}
     return Proposal(trees=trees, left=left | after.left, lacking=lacking)
@@ -97,6 +105,24 @@ def for_replacement(old: AppVersion, new: AppVersion, available: Sequence[Tree],
     return Proposal(trees=trees, left=left, lacking=lacking)
 
 
+def with_additions(proposal: Proposal, new: AppVersion, available: Sequence[Tree]) -> Proposal:
+    """Return a result of `for_replacement` with the libraries that the earlier data has, and does not fill anyway."""
+    after = of(new)
+    left = dict(proposal.left)
+    libraries = []
+    for tree in common([*after.libraries, *after.inner_libraries], available):
+        if covered(tree.path, proposal.trees):
+            continue
+        if runtime.absent_disk(tree.path, ""):
+            left[tree.path] = "its disk is not mounted"
+        elif os.path.exists(tree.path) and not os.access(tree.path, os.W_OK):
+            left[tree.path] = "this node cannot write there"
+        else:
+            left.pop(tree.path, None)
+            libraries.append(tree)
+    return replace(proposal, left=left, libraries=libraries)
+
+
 def require_replaceable(old: AppVersion, new: AppVersion, trees: Sequence[Tree]) -> None:
     """Raise Failure if the trees of a plan have files that are not the own data of both versions by now."""
     both = common(of(old).own, of(new).own)
@@ -126,7 +152,7 @@ def for_departure(version: AppVersion, group: Sequence[str] = ()) -> Proposal:
 
 def resolve(tree: Tree) -> Tree:
     """Return a tree with this node's real path in place of a version's path, or of a volume's name."""
-    path = os.path.realpath(tree.path) if tree.path.startswith("/") else _directory_of(tree.path)
+    path = os.path.realpath(tree.path) if tree.path.startswith("/") else directory_of(tree.path)
     return replace(tree, path=path)
 
 
@@ -153,7 +179,7 @@ def foreign_claims(app: str) -> list[Claim]:
         if version.name != app:
             claims += ownership.claims_of(version) + _external_volumes(version)
     for path, server in file_servers.shares().items():
-        claims.append(Claim(path, "", LIBRARY, f"{server} shares it"))
+        claims.append(Claim(path, "", LIBRARY, f"{server} {_SHARES_IT}"))
     for path in filter(None, (app_mounts.backup_folder(), layout.APP_DATA, *app_mounts.docker_directories())):
         claims.append(Claim(path, "", LIBRARY, "it belongs to the cluster"))
     hanging = requirements.hanging_shares()
@@ -174,7 +200,7 @@ def _of_containers(app: str) -> Iterator[Claim]:
         for mount in container["Mounts"]:
             if not mount.get("RW"):
                 continue
-            if path := _directory_of(mount["Name"]) if mount.get("Name") else mount.get("Source"):
+            if path := directory_of(mount["Name"]) if mount.get("Name") else mount.get("Source"):
                 yield Claim(path, "", LIBRARY, reason)
 
 
@@ -184,7 +210,7 @@ def _claims_of_the_node(app: str, mounted: Sequence[Claim]) -> Iterator[Claim]:
     for path in filter(_COMMON_DIRECTORY.fullmatch, paths):
         yield Claim(path, "", LIBRARY, "people and other programs write there")
     for point in mounts.known("1").keys() - paths:
-        yield Claim(point, "", LIBRARY, "it is another file system")
+        yield Claim(point, "", LIBRARY, _OTHER_DISK)
     uploads = map(os.path.realpath, (naming.incoming_of(app), naming.replaced_files_of(app)))
     for path in (*uploads, *_on_each_disk(paths)):
         yield Claim(path, app, DISPOSABLE)
@@ -231,16 +257,19 @@ def _written_volumes(version: AppVersion) -> dict[str, str]:
 def _external_volumes(version: AppVersion) -> list[Claim]:
     claims = []
     for name, use in _written_volumes(version).items():
-        if directory := _directory_of(name):
-            claims.append(Claim(directory, version.name, use, "it is a library" if use == LIBRARY else ""))
+        directory = directory_of(name)
+        if directory and LIBRARY in (use, version.uses.get(directory)):
+            claims.append(Claim(directory, version.name, LIBRARY, "it is a library"))
+        elif directory:
+            claims.append(Claim(directory, version.name, use))
     return claims
 
 
 def _remote_volumes(version: AppVersion) -> list[str]:
-    return sorted(name for name, use in _written_volumes(version).items() if use == OWN and not _directory_of(name))
+    return sorted(name for name, use in _written_volumes(version).items() if use == OWN and not directory_of(name))
 
 
-def _directory_of(name: str) -> str:
+def directory_of(name: str) -> str:
     """Return the directory of a Docker volume; "" if it is absent, or mounts a share or a device."""
     volume = runtime.engine("GET", f"/volumes/{quote(name)}")
     if not volume or volume.get("Driver", "local") != "local":
@@ -259,6 +288,6 @@ def _opted_out(version: AppVersion) -> list[str]:
             modes[path] = "no"
     for volume in version.compose["volumes"].values():
         if mode := site_modes.get(volume["name"]) or volume.get("labels", {}).get(BACKUP_LABEL):
-            modes[_directory_of(volume["name"])] = mode
+            modes[directory_of(volume["name"])] = mode
     modes |= site_modes
     return [os.path.realpath(path) for path, mode in modes.items() if mode == "no" and path.startswith("/")]
