@@ -49,6 +49,7 @@ FUNCTIONS = (
     "omega.apps.node.importing.survey.read_files",
     "omega.apps.node.importing.survey.with_content",
     "omega.apps.node.inspection.states",
+    "omega.apps.node.kept.add_missing",
     "omega.apps.node.kept.count_returnable",
     "omega.apps.node.kept.delete",
     "omega.apps.node.kept.delete_replaced",
