@@ -201,7 +201,7 @@ def test_each_push_is_tested_built_and_deployed(cluster, tmp_path):
     for version in ("two", "three"):
         assert repository.push("version", version)
         assert running()[1] == version
-    assert len(cluster.on(cluster.master, f"ls {REPOSITORIES}/shop/web/_manifests/tags").split()) == 2
+    assert len(cluster.on(cluster.master, f"ls {REPOSITORIES}/shop/web/_manifests/tags").split()) == 3
     cluster.assert_converged()
 
 

@@ -12,7 +12,7 @@ from omega.apps.node import control, departure, kept, release, supervisor
 from omega.apps.node.checkpoints import aside, backends, model, proposals, store
 from omega.apps.node.checkpoints.model import ASIDE, BACKUP, COPY, DISPLACED, FAILED, RESTORE
 from omega.apps.node.release import ReleaseOptions
-from omega.apps.ownership import LIBRARY
+from omega.apps.ownership import LIBRARY, OWN
 from omega.apps.trees import Tree
 from omega.core import files, layout
 from omega.core.errors import Failure
@@ -89,7 +89,7 @@ def test_a_file_or_link_in_place_of_a_directory_keeps_only_its_files_from_return
 def test_a_rollback_also_keeps_the_new_files_in_the_apps_folder_for_good(node):
     update("old")
     checkpoint = update("new").checkpoint
-    upload = write(node.folder / "volumes/db/upload.jpg")
+    upload = write(node.folder / "volumes/db/upload.txt")
     update("old", restore=checkpoint)
     assert copy_in(kept_of(DISPLACED)[0], upload).exists()
 
@@ -130,7 +130,7 @@ def test_own_data_in_a_library_in_own_data_returns_and_the_library_does_not(node
         set_up_backups(node)
     binds = [photos, photos / "library", photos / "library/index"]
     written = [write(path / "file", "old") for path in binds]
-    old, new = (version_of(image, binds, uses={str(binds[1]): LIBRARY}) for image in ("old", "new"))
+    old, new = (version_of(image, binds, uses={str(photos): OWN, str(binds[1]): LIBRARY}) for image in ("old", "new"))
     activate(old)
     checkpoint = activate(new, kind).checkpoint
     for path in written:

@@ -103,6 +103,13 @@ def test_a_failed_update_leaves_it_too_unless_a_label_calls_it_own_data(node, sp
         assert photo.exists() == stays
 
 
+def test_a_few_pictures_beside_settings_are_no_library(node):
+    album = Album(node, "volume")
+    for name in ("logo.png", "icon.png", "settings.json"):
+        write(album.path / name)
+    assert not proposals.for_update(album.version("new")).left
+
+
 def test_no_release_passes_over_the_database_in_a_guessed_library_unasked(node):
     album = Album(node, "volume")
     checkpoint = activate(album.version("new")).checkpoint

@@ -24,6 +24,7 @@ from omega.core import mounts, service_data
 from omega.core.service_data import DISPOSABLE, SHARED, within
 
 SAMPLE_SIZE = 2000  # files, and directories
+MIN_MEDIA_FILES = 10  # of a library that has other files too
 UNDECIDED = "undecided"  # in `AppVersion.uses`: it was no library when the owner was asked, but may become one
 _LIBRARY_NAME = re.compile(
     r"(audio|e)?books?|comics|consume|documents|downloads?|films?|library|media|movies?|music|originals|photos?"
@@ -94,7 +95,7 @@ def _seems_library(version: AppVersion, path: str, others: list[Claim]) -> bool:
     inner = [claim.path for claim in others]
     inner += [os.path.realpath(claim.path) for claim in ownership.claims_of(version)]
     names = _sample(Tree(real).without(inner))
-    is_mostly_media = 2 * len(list(filter(_MEDIA_FILE.fullmatch, names))) > len(names)
+    is_mostly_media = _is_mostly_media(names)
     has_library_name = _is_named(_LIBRARY_NAME, version, path)
     if any(map(_is_database_name, names)):  # the catalogue of a photo program, or an app's database with its posters
         return is_mostly_media and (has_library_name or not _is_named(_STATE_NAME, version, path))
@@ -104,6 +105,15 @@ def _seems_library(version: AppVersion, path: str, others: list[Claim]) -> bool:
     if real in mounts.known("1") or any(within(real, share) for share in shares):
         return True
     return has_library_name
+
+
+def _is_mostly_media(names: list[str]) -> bool:
+    """A few logos beside an app's settings must not keep those out of its checkpoints."""
+    media = list(filter(_MEDIA_FILE.fullmatch, names))
+    has_settings = any(not _MEDIA_FILE.fullmatch(name) and not name.endswith(".db") for name in names)
+    if has_settings and len(media) < MIN_MEDIA_FILES:
+        return False
+    return 2 * len(media) > len(names)
 
 
 def _is_named(pattern: re.Pattern[str], version: AppVersion, path: str) -> bool:
