@@ -1,5 +1,6 @@
 """Builds: the context, the registry's secrets, placement by architecture, and the collection of old images."""
 
+import datetime
 import io
 import os
 import tarfile
@@ -143,6 +144,10 @@ def test_collection_keeps_the_running_the_previous_and_newer_images(tmp_path):
     for time, tag in enumerate(("failed", "three", "concurrent"), 3):
         push(tag, time)
     assert collect(web="three") == collect(web="three") == {"two", "three", "concurrent"}
+    for tag in ("four", "five", "six"):  # a rollback can return to each version that has ended recently
+        push(tag, datetime.datetime.now().timestamp())
+        remaining = collect(web=tag)
+    assert remaining == {"three", "four", "five", "six"}
     assert collect() == set()
 
 

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import time
 from dataclasses import dataclass
 from pathlib import Path
 
+from omega.apps.node.checkpoints.model import LIFETIME
 from omega.core import built_images, formats, layout
 from omega.core.files import discard_tree, remove_tree
 from rpiomega.node import files
@@ -13,7 +15,7 @@ from rpiomega.node.step import Diff, Step
 # The storage layout is documented in registry/storage/paths.go of github.com/distribution/distribution.
 REPOSITORIES = f"{built_images.STORAGE}/docker/registry/v2/repositories"
 READY = f"{built_images.STORAGE}/ready"  # the state `registry` has been applied on the nodes
-HISTORY = f"{built_images.STORAGE}/deployed/{{}}.json"  # of a stack: {service: [current tag, previous tag]}
+HISTORY = f"{built_images.STORAGE}/deployed/{{}}.json"  # of a stack: {service: [current tag, earlier tags]}
 PUSH_UNIT = "rpiomega-registry@push"
 COLLECT_TIMEOUT = 1800  # seconds
 
@@ -48,7 +50,7 @@ class EnableRegistry(Step[bool]):
 
 @dataclass
 class CollectImages(Step[None]):
-    """Deletes a stack's images, except for the deployed and the previously deployed version of each service.
+    """Deletes a stack's images, except for each service's last two, and those that a checkpoint may need.
 
     :param deployed: service -> the tag that is now running; empty for a stack that was removed
     """
@@ -86,10 +88,16 @@ class CollectImages(Step[None]):
 
     def _history(self) -> dict[str, list[str]]:
         recorded = self._recorded()
-        return {
-            service: list(dict.fromkeys([tag, *recorded.get(service, [])]))[:2]
-            for service, tag in self.deployed.items()
-        }
+        return {name: self._kept(name, [tag, *recorded.get(name, [])]) for name, tag in self.deployed.items()}
+
+    def _kept(self, service: str, deployed: list[str]) -> list[str]:
+        """Return the first two of some tags, newest first, and each whose successor is younger than a checkpoint."""
+        tags = list(dict.fromkeys(deployed))
+        folder = Path(self.board.path(REPOSITORIES), self.stack, service, "_manifests/tags")
+        count = 2
+        while count < len(tags) and _pushed(folder / tags[count - 1]) > (time.time() - LIFETIME) * 1e9:
+            count += 1
+        return tags[:count]
 
     def _expired(self) -> list[Path]:
         """Return the directories of the tags to delete."""
