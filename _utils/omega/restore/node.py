@@ -106,6 +106,7 @@ class NodeRestore:
     :param problem: why Docker is not available
     :param only: restore only these items, as named in the report of an earlier restore; empty for all
     :param skip: the folders and volumes of the apps that other nodes have now
+    :param allowed: the paths that the owner has allowed apps and stacks to write, according to the master
     """
 
     def __init__(
@@ -118,6 +119,7 @@ class NodeRestore:
         problem: str = "",
         only: Iterable[str] = (),
         skip: Iterable[str] = (),
+        allowed: Iterable[str] = (),
     ):
         self.repository = repository
         self.client = client
@@ -128,7 +130,7 @@ class NodeRestore:
         self.problem = problem
         self.only = set(only)
         self.skip = tuple(skip)
-        self._destinations = Destinations(named_paths(settings))
+        self._destinations = Destinations((*named_paths(settings), *allowed))
         self.report: dict[str, Any] = {}
         self._matched: set[str] = set()  # the names in `only` that the run contains
         self._read_error: Failure | None = None  # from a part of the run that may contain the unmatched names

@@ -206,6 +206,15 @@ def move(daemon, tmp_path, monkeypatch):
     shutil.rmtree(root)
 
 
+def test_a_new_card_gets_a_system_location_that_the_owner_has_allowed_an_app_and_no_other(move):
+    node = move.old
+    arguments = (node.repository, node.client, node.settings, RestoreOptions(), node.dirs)
+    media = move.photos.parent
+    report = NodeRestore(*arguments, allowed=[str(media)]).run()
+    assert (move.photos / "file").read_text() == "saved"
+    assert f"volume {media.parent}/apps/files" in [item["name"] for item in report["left"] if item["failed"]]
+
+
 def test_a_new_card_of_the_old_node_neither_gets_the_app_nor_is_told_to_restore_it(move):
     node = move.old
 
