@@ -187,10 +187,14 @@ def _is_rejected(entry: HistoryEntry, current: AppVersion) -> bool:
 
 def _find_data(cluster: Cluster, node: str, app: str, entry: HistoryEntry, entries: list[HistoryEntry]) -> Checkpoint:
     checkpoint = _checkpoint_of(entry, entries, cluster.query(node, store.read_all, app))
-    if not checkpoint:
-        hint = f"omit --with-data, or use a backup: rpiomega restore app {app} --at TIME"
-        raise Refused("no_data", f"{node} has no checkpoint of version {entry.number} of {app}", hint)
-    return checkpoint
+    if checkpoint:
+        return checkpoint
+    hint = f"omit --with-data, or use a backup: rpiomega restore app {app} --at TIME"
+    others = [name for name in cluster.site.addresses if name != node]
+    for former, checkpoints in cluster.query_available(others, store.read_all, app).items():
+        if _checkpoint_of(entry, entries, checkpoints):
+            hint = f"it is on {former}, so first: rpiomega move {app} --to {former}"
+    raise Refused("no_data", f"{node} has no checkpoint of version {entry.number} of {app}", hint)
 
 
 def _require_runnable(cluster: Cluster, node: str, version: AppVersion) -> None:

@@ -18,6 +18,7 @@ from simulated_apps import (
     record_of,
     version_of,
 )
+from test_app_plan_move import move
 from test_app_plans import assert_runs, deploy, deployed, restore, update, writers
 
 from omega.apps.node.checkpoints.model import COPY, FAILED, Checkpoint, Proposal
@@ -205,6 +206,17 @@ def test_a_failed_rollback_returns_the_current_version_and_data(cluster, defect,
     later = [write for write in cluster.writes[len(before) :] if write.image == NEW]
     assert cluster.nodes["a"].data[FOLDER] == before + later
     assert not cluster.record.version.rejected
+
+
+def test_after_a_move_a_rollback_names_the_node_of_its_checkpoint(cluster):
+    update(cluster)
+    move(cluster, "b")
+    with pytest.raises(Refused) as refused:
+        roll_back(cluster, with_data=True)
+    assert f"rpiomega move {APP} --to a" in refused.value.hint
+    move(cluster, "a")
+    roll_back(cluster, with_data=True)
+    assert writers(cluster.nodes["a"]) == {OLD}
 
 
 def test_a_rollback_starts_neither_on_other_data_than_was_asked_for_nor_on_none(cluster):
