@@ -121,12 +121,12 @@ def volume(name, at=None, dry_run=False, force=False):
 
 
 @execution.errors_of_node
-def node(at=None, dry_run=False, force=False, only=(), skip=()):
+def node(at=None, dry_run=False, force=False, only=(), skip=(), allowed=()):
     """Restore this node's backup on its replacement board: `backup.paths` outside /etc, then all volumes.
 
     Current data that differs is kept as NAME.before-restore-DATE. A failed item does not stop the others. Login
     files such as .ssh/authorized_keys and .bashrc are restored as NAME.from-backup; a bind mount in a system location
-    such as /etc or /var/lib is restored only if `backup.volumes` names it.
+    such as /etc or /var/lib is restored only if `allowed` or `backup.volumes` names it.
 
     :param at: use the latest backup up to this time (2026-11-28, '2026-11-28 14:00' or Unix time); by default, the
         latest backup from before this node was reinstalled, or else the latest
@@ -134,6 +134,7 @@ def node(at=None, dry_run=False, force=False, only=(), skip=()):
     :param force: also restore volumes in use: containers are paused for the swap and then restarted
     :param only: list of names from `left` of an earlier restore; by default, everything is restored
     :param skip: list of the folders and volumes of the apps that other nodes have now
+    :param allowed: list of the paths that this node's apps and stacks may write; `rpiomega` takes them from its records
     :return: dict: what, run (ID), snapshot, time, files, bytes, actions (one line per step), kept, seconds and left
         (items not restored: name, why, hint, failed); the exit code is 1 if an item failed
     :raises CommandExecutionError: there is no backup; the repository cannot be read
@@ -148,7 +149,7 @@ def node(at=None, dry_run=False, force=False, only=(), skip=()):
     repository = restic.node_repository()
     with _optional_engine() as (client, problem):
         report = restore_node.NodeRestore(
-            repository, client, settings.load(), options, settings.BackupDirs(), problem, only or (), skip
+            repository, client, settings.load(), options, settings.BackupDirs(), problem, only or (), skip, allowed
         ).run()
     if report["stopped"] or any(item["failed"] for item in report["left"]):
         __context__["retcode"] = 1
