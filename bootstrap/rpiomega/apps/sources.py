@@ -73,13 +73,13 @@ def roots_of(project: Project) -> list[Path]:
     return [*_named_for_compose(project), *_mounted(project), *_build_contexts(project)]
 
 
-def digest_of(project: Project) -> str:
-    """Return a digest of all that a project takes from the workstation. It is the same in each checkout."""
+def digest_of(project: Project, without: Iterable[Path] = ()) -> str:
+    """Return a digest of all that a project takes from the workstation, `without` some files, in any checkout."""
     paths = _read_by_compose(project)
     for tree in _trees(project).values():
         paths += tree
     entries = set()
-    for path in paths:
+    for path in set(paths).difference(without):
         status = path.stat()
         content = f"{status.st_size} {status.st_mtime}" if status.st_size > MAX_HASHED else files.sha256(str(path))
         entries.add((project.site_path(path) or path.name, bool(status.st_mode & stat.S_IXUSR), content))
