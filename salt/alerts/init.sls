@@ -1,9 +1,10 @@
-{#- The alert rules and Alertmanager, on the monitoring node; on its deputy only Alertmanager, for
-    omega.monitoring.watchdog. See docs/how-to/monitoring.md. -#}
+{#- The alert rules and Alertmanager, on the monitoring node; on its deputy, or without a history, only
+    Alertmanager, for omega.monitoring.watchdog. See docs/how-to/monitoring.md. -#}
 {% from 'rpiomega/map.jinja' import omega, packages with context %}
 {% import 'monitoring/package.jinja' as package with context %}
 {% set monitoring = omega.monitoring %}
 {% set has_receiver = monitoring.heartbeat or monitoring.alerts.values() | select | list %}
+{% set has_prometheus = monitoring.history and monitoring.node == grains['id'] %}
 {#- The secrets come from the ext_pillar. A run without them (salt-ssh) leaves the alerts unchanged. #}
 {% set secrets = pillar.get('rpiomega_secrets', {}).get('alerts') %}
 
@@ -24,7 +25,7 @@ alerts.secrets:
 {% endfor %}
 include:
   - packages.dpkg
-  {%- if monitoring.node == grains['id'] %}
+  {%- if has_prometheus %}
   - monitoring.prometheus
   {%- endif %}
 
@@ -73,7 +74,7 @@ alerts.alertmanager.ready:
     - onchanges:
       - systemd_unit: alerts.alertmanager
 
-{% if monitoring.node == grains['id'] %}
+{% if has_prometheus %}
 alerts.rules:
   file.managed:
     - name: {{ monitoring.rules_dir }}/rpiomega.yml

@@ -138,6 +138,11 @@ dashboard:
   port: 5495
   settings: /etc/rpiomega/dashboard.json
 
+# omega.core.revisions has the same values.
+catch_up:
+  port: 5487
+  record: /etc/rpiomega/revisions.json
+
 monitoring:
   deputy: ''                                        # from the external pillar
   deputy_port: 19090                                # Prometheus's API, for the deputy

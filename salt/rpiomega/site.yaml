@@ -115,14 +115,14 @@ site:
         - 1.1.1.1
       mirror: ''
     dashboard: private
-    private_networks:
-      - 100.64.0.0/10
+    private_networks: []
     image: traefik:v3.7.20
   replication:
     size: ''
     interval: 60
   monitoring:
     node: ''
+    history: true
     alerts:
       ntfy: ''
       webhook: ''

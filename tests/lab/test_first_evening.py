@@ -21,6 +21,7 @@ import pytest
 import set_up_costs
 import yaml
 from lab_cluster import InstalledCluster
+from ntfy import TOPIC, Ntfy
 
 from rpiomega_lab import ingress, usb_disk
 
@@ -107,7 +108,7 @@ def install_pebble(cluster):
     cluster.on(cluster.master, f"{script}\n{pebble.INSTALL}\n{pebble.WRAP_LEGO_AS_DESEC}", timeout=600)
 
 
-def init(evening, token):
+def init(evening, token, alert_url):
     lab = evening.cluster.lab
     stand_ins = yaml.safe_load(lab.site_file.read_text())["rpiomega"]
     lab.site_file.unlink()
@@ -124,6 +125,7 @@ def init(evening, token):
         "email address": "me@example.org",
         "DESEC_TOKEN": token,
         "Back up to this disk": "y",
+        "URL of your ntfy topic": alert_url,
     }
     with contextlib.chdir(lab.folder):
         output = evening.run_next(f"--network={lab.subnet}", f"--key={lab.key}.pub", answers=answers)
@@ -140,9 +142,10 @@ def files_with(text, *folders):
 
 @pytest.mark.usefixtures("restic")
 def test_five_commands_and_one_apply_give_an_app_with_a_tested_backup(make_lab, tmp_path, monkeypatch):
-    cluster = InstalledCluster(make_lab("evening", 3, ingress=True), installed.install(tmp_path / "installed"))
+    cluster = InstalledCluster(make_lab("evening", 3, ingress=True, b2=True), installed.install(tmp_path / "installed"))
     usb_disk.plug_in(cluster.lab, "rpiomega-2")
     install_pebble(cluster)
+    phone = Ntfy(cluster.lab)
     cluster.on(cluster.master, set_up_costs.START_COUNTING)
     for node in cluster.names:
         cluster.on(node, REQUIRE_PASSWORD)
@@ -154,12 +157,14 @@ def test_five_commands_and_one_apply_give_an_app_with_a_tested_backup(make_lab, 
     assert len(evening.remaining) == 5
     assert evening.remaining.pop(0) == ["uv", "tool", "install", "."]  # `installed` has done the same
 
-    output = init(evening, TOKEN)
+    output = init(evening, TOKEN, f"{phone.url}/{TOPIC}")
     assert files_with(TOKEN, cluster.lab.folder) == []
     output += evening.run_next(answers={"Password of pi": PASSWORD})  # up
     set_up_costs.check(lambda script: cluster.on(cluster.master, script))
     assert PASSWORD not in output and TOKEN not in output
     assert files_with(TOKEN, cluster.lab.folder, tmp_path / "state") == []
+    assert TOPIC not in output and files_with(TOPIC, cluster.lab.folder, tmp_path / "state") == []
+    assert [message["title"] for message in phone.take_messages(1)] == ["Test alert"]
     assert f"https://web.{DOMAIN}" in evening.run_next()  # deploy
     root = tmp_path / "root.pem"  # stands for the roots that a phone has
     root.write_text(cluster.on(cluster.master, pebble.PRINT_ROOT))

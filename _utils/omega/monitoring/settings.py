@@ -1,4 +1,4 @@
-"""The settings of the collector and the watchdog, which salt/monitoring/exporter.sls writes."""
+"""The settings of the collector and the watchdog, which salt/monitoring/collector.sls writes."""
 
 import json
 from dataclasses import dataclass
@@ -20,6 +20,14 @@ class DeputySettings:
 
 
 @dataclass(frozen=True)
+class BackupAlertSettings:
+    """The cluster's name, and the URL of this node's Alertmanager."""
+
+    cluster: str
+    alertmanager: str
+
+
+@dataclass(frozen=True)
 class MonitoringSettings:
     """What a node measures and watches."""
 
@@ -33,6 +41,7 @@ class MonitoringSettings:
     backup_disk: str = ""  # its path, on the node that has it
     history: str = ""  # Prometheus's directory, on the monitoring node
     deputy: Optional[DeputySettings] = None  # on its deputy
+    backup_alerts: Optional[BackupAlertSettings] = None  # on a single board without Prometheus
 
 
 def read_settings(path: Path) -> MonitoringSettings:

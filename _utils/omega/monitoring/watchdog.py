@@ -3,22 +3,22 @@ Watch the monitoring itself, because Prometheus cannot report its own failure. A
 
 On the monitoring node, `Repair` sets a history aside that keeps Prometheus from working. On one other manager, `Deputy`
 sends an alert through its own Alertmanager when Prometheus has no fresh samples, and reports the failovers of that
-time. Standard library only.
+time. A single board without Prometheus runs `BackupAlerts` instead. Standard library only.
 """
 
 from __future__ import annotations
 
-import datetime
 import math
 import socket
 import time
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
 from omega.apps.node import replicas
-from omega.core import events, files, local_api, process
-from omega.monitoring import prometheus
+from omega.core import events, files, process
+from omega.monitoring import alertmanager, prometheus
+from omega.monitoring.alertmanager import ALERT_LIFETIME
+from omega.monitoring.backup_alerts import BackupAlerts
 from omega.monitoring.settings import DeputySettings, MonitoringSettings
 
 INTERVAL = 15.0  # seconds, like all times here
@@ -30,9 +30,6 @@ REPAIR_AFTER = 240.0  # a board without a clock is behind until it has reached a
 FUTURE = 10 * 365 * 86400
 BOOT_TIME = SILENCE = 600.0  # as in salt/alerts/files/rules.yml.jinja
 FAILOVER_LIFETIME = 900.0  # likewise
-ALERT_LIFETIME = 3600.0  # unless it is sent again
-
-Alert = dict[str, Any]  # of Alertmanager's API
 
 
 @dataclass(frozen=True)
@@ -119,10 +116,11 @@ class Deputy:
         is_planned = self.is_planned(self.settings.node, works)
         may_be_booting = not self.has_worked and (events.uptime() or 0) <= BOOT_TIME
         # Alertmanager has the state, so a restart of this program neither repeats an alert nor loses its end.
-        active = [alert for alert in self.request() if alert["labels"]["alertname"] in ALERTS]
+        firing = alertmanager.active(self.settings.alertmanager)
+        active = [alert for alert in firing if alert["labels"]["alertname"] in ALERTS]
         due = [name for name, since in self.since.items() if now - since >= ALERTS[name].pending]
         if active:
-            self.send(active, lifetime=0 if works else ALERT_LIFETIME)
+            alertmanager.send(self.settings.alertmanager, active, lifetime=0 if works else ALERT_LIFETIME)
         elif due and not is_planned and not may_be_booting:
             self.fire(due[0])
         if failing:
@@ -146,7 +144,11 @@ class Deputy:
             annotations = {"summary": f"{app} has failed over to {state.primary}", "next": "rpiomega status"}
             if state.loss:
                 annotations |= {"details": f"Its {state.loss.describe()}.", "next": state.loss.hint(app)}
-            self.send([{"labels": labels, "annotations": annotations}], FAILOVER_LIFETIME - state.failover_age)
+            alertmanager.send(
+                self.settings.alertmanager,
+                [{"labels": labels, "annotations": annotations}],
+                FAILOVER_LIFETIME - state.failover_age,
+            )
 
     def failing_rules(self) -> list[str]:
         """Return the names of the alerts whose condition holds now."""
@@ -168,15 +170,11 @@ class Deputy:
             "since": f"{time.time():.0f}",
         }
         events.record(f"Alert: {summary}", "error")
-        self.send([{"labels": labels, "annotations": {"summary": summary, "next": rule.hint}}], ALERT_LIFETIME)
-
-    def send(self, alerts: list[Alert], lifetime: float) -> None:
-        """Keep alerts firing for `lifetime` seconds; 0 resolves them."""
-        now = datetime.datetime.now(datetime.timezone.utc)
-        start = now - datetime.timedelta(seconds=1)  # Alertmanager keeps the first start
-        end = now + datetime.timedelta(seconds=lifetime)
-        times = {"startsAt": start.isoformat(), "endsAt": end.isoformat()}
-        self.request([{"labels": alert["labels"], "annotations": alert["annotations"], **times} for alert in alerts])
+        alertmanager.send(
+            self.settings.alertmanager,
+            [{"labels": labels, "annotations": {"summary": summary, "next": rule.hint}}],
+            ALERT_LIFETIME,
+        )
 
     def is_planned(self, node: str, works: bool) -> bool:
         """Return whether a node is in maintenance, or was silenced (omega.monitoring.silence) and has not returned."""
@@ -187,14 +185,6 @@ class Deputy:
         is_recent = silence.exists() and time.time() - silence.stat().st_mtime < SILENCE
         self.is_silenced = is_recent or (self.is_silenced and not works)
         return self.is_silenced or self.is_in_maintenance
-
-    def request(self, alerts: list[Alert] | None = None) -> list[Alert]:
-        """Post alerts to this node's Alertmanager, or return those that it has. Raise OSError."""
-        method = "POST" if alerts else "GET"
-        response = local_api.request(self.settings.alertmanager, method, "/api/v2/alerts", 2 * TIMEOUT, alerts)
-        if response.status != 200:
-            raise OSError(f"Alertmanager: {response.message}")
-        return response.data
 
 
 def is_up(address: str, port: int) -> bool:
@@ -208,11 +198,13 @@ def is_up(address: str, port: int) -> bool:
 
 def run(settings: MonitoringSettings) -> None:
     """Do this node's part forever, if it has one. Log only changes."""
-    watcher: Repair | Deputy
+    watcher: Repair | Deputy | BackupAlerts
     if settings.history:
         watcher = Repair(settings.history)
     elif settings.deputy:
         watcher = Deputy(settings.deputy, settings.output)
+    elif settings.backup_alerts:
+        watcher = BackupAlerts(settings.backup_alerts, settings.node, settings.output)
     else:
         return
     last_error = ""

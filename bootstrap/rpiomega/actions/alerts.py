@@ -25,7 +25,8 @@ def send_test_alert(session: Session) -> list[str]:
     states.apply_on_node(session, site.monitoring_node, ["alerts"])
     with about_node(site.monitoring_node):
         node = session.node(site.monitoring_node)
-        node.invoke(await_samples)
+        if site.history_node:
+            node.invoke(await_samples)
         receivers = node.invoke(deliver_test_alert, site.cluster)
     if deputy := site.monitoring_deputy:  # it has its own copy of the secrets
         states.apply_on_node(session, deputy, ["alerts"])

@@ -1,6 +1,6 @@
-"""The first `rpiomega up` also sets up the backup disk and the certificate that `rpiomega init` has asked for.
+"""The first `rpiomega up` sets up the backup disk, the certificate and the alerts that `rpiomega init` has asked for.
 
-Both are prepared before the highstate, so one apply is enough. If either fails, the cluster is set up without it, and
+All are prepared before the highstate, so one apply is enough. If one fails, the cluster is set up without it, and
 the command fails at its end: the owner may have walked away.
 """
 
@@ -19,6 +19,7 @@ from rpiomega.backup import kit as kits
 from rpiomega.backup import render, site_files
 from rpiomega.errors import NodeError, Refused, about_node
 from rpiomega.node import backup_kit
+from rpiomega.node.steps.alerts import deliver_test_alert
 from rpiomega.node.steps.backup_disk import list_disk_repositories
 from rpiomega.node.steps.membership import read_membership
 from rpiomega.remote.phases import Phase
@@ -51,6 +52,8 @@ class FirstUp:
             self._plan_certificate(setup.token)
         if setup.disk:
             self._plan_backups(setup.disk)
+        if setup != pending.PendingSetup() and self._session.site.monitoring.receivers:
+            self._last.append(Phase("Send a test alert", self._test_alerts))
         extra = apply.ExtraPhases(self._first, self._before_states, self._last)
         try:
             apply.up(self._session, self._session.select(), reboot, extra)
@@ -173,6 +176,14 @@ class FirstUp:
             number += 1
             path = path.with_name(f"{name}-{number}.txt")
         return path
+
+    # -- the alerts ----------------------------------------------------------------------------------------
+
+    def _test_alerts(self) -> None:
+        site = self._session.site
+        with self._continuing("Alerts do not reach you", "rpiomega alerts test"), about_node(site.monitoring_node):
+            receivers = self._session.node(site.monitoring_node).invoke(deliver_test_alert, site.cluster)
+            self._session.say(f"The test alert was accepted by: {', '.join(receivers)}. Check that it has arrived.")
 
     def _print_result(self) -> None:
         if self._certificate:

@@ -6,6 +6,7 @@ import functools
 import sys
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 from typing import Any, TextIO
@@ -19,7 +20,7 @@ from rpiomega.actions import backup_disk
 from rpiomega.commands import certificate, options
 from rpiomega.errors import BadInput, NodeError
 from rpiomega.node.steps.workload import Workload
-from rpiomega.provision import admins, workload
+from rpiomega.provision import admins, alert_setup, workload
 from rpiomega.provision.scan import hosts as local_network
 from rpiomega.provision.scan.run import SshLogin, scan
 from rpiomega.remote.report import printable
@@ -56,6 +57,12 @@ NAME_TAKEN_HINT = "choose another cluster name (--cluster)"
 @certificate.token_file_option
 @click.option("--usb", is_flag=True, help="Back up to the one unused USB disk of the boards. Its files stay.")
 @click.option("--disk", metavar="[NODE:]PATH", callback=options.parse_disk, help="Back up to the disk mounted here.")
+@click.option(
+    "--alerts-file",
+    type=click.File(encoding="utf-8-sig", errors="replace"),
+    metavar="FILE|-",
+    help="The URL of the ntfy topic that gets the alerts, such as https://ntfy.sh/TOPIC.",
+)
 @click.option("--force", is_flag=True, help="Overwrite an existing site file.")
 @options.pass_session
 def init(
@@ -75,6 +82,7 @@ def init(
     token_file: TextIO | None,
     usb: bool,
     disk: DiskLocation | None,
+    alerts_file: TextIO | None,
     force: bool,
 ) -> None:
     """Create a site in the current folder.
@@ -85,8 +93,8 @@ def init(
     or more boards, the first three become managers. Names the containers that a board already runs. No board is
     changed.
 
-    `rpiomega up` uses the DNS token and the backup disk. Until then, the token is in a private file outside the site's
-    folder.
+    `rpiomega up` uses the DNS token, the backup disk and the URL for alerts. Until then, the secrets are in a private
+    file outside the site's folder.
     """
     site_file = session.site_file
     if site_file.exists() and not force:
@@ -114,11 +122,14 @@ def init(
     settings = template.NewSite(
         cluster, boards, user, prefix, first_address, gateway, ingress, keys, domain, provider, email
     )
-    text = template.render(settings)
     login = _login(user, key)
-    setup = PendingSetup(_choose_disk(session, _validate(site_file, text), login, disk, usb, interactive), token)
+    draft = _validate(site_file, template.render(settings))
+    disk_choice = _choose_disk(session, draft, login, disk, usb, interactive)
+    setup = PendingSetup(disk_choice, token, _choose_alert_url(alerts_file, interactive))
+    if setup.alert_url:
+        settings = replace(settings, monitoring=alert_setup.monitoring_section(draft, login))
     pending.write(site_file, setup)  # first: after an interruption, no site file lacks its answers
-    site, workloads = _write_for_boards(site_file, text, login)
+    site, workloads = _write_for_boards(site_file, template.render(settings), login)
     if not session.site_option:
         selection.ignore_in_git(site_file.parent)
         selection.register(site.cluster, site_file, NAME_TAKEN_HINT)
@@ -301,6 +312,23 @@ def _ask_mounted_disk(site: Site) -> DiskChoice | None:
     return click.prompt(question, default="", show_default=False, value_proc=parse_answer)
 
 
+def _choose_alert_url(alerts_file: TextIO | None, interactive: bool) -> str:
+    """Return the URL of the ntfy topic that the option or the owner gives; "" for no alerts."""
+    if alerts_file:
+        return alert_setup.parse_url(alerts_file.read())
+    if not interactive:
+        return ""
+    click.echo("Where should alerts go, such as a failed backup or update? Install the app ntfy on your phone, and")
+    click.echo("subscribe to a topic with a long random name. Its URL is https://ntfy.sh/TOPIC.")
+    question = "URL of your ntfy topic (hidden; empty: no alerts)"
+    while answer := click.prompt(question, default="", show_default=False, hide_input=True).strip():
+        try:
+            return alert_setup.parse_url(answer)
+        except BadInput as error:  # click would not show the cause for a hidden answer
+            click.echo(f"Error: {error.message}: {error.hint}")
+    return ""
+
+
 def _local_prefix(address: IPv4Address | str) -> int:
     """Return the prefix length of this machine's network that contains `address`, or DEFAULT_PREFIX."""
     try:
@@ -384,3 +412,5 @@ def _print_next_steps(session: Session, site: Site, setup: PendingSetup) -> None
         click.echo(f"After that, `rpiomega certificate{session.site_option}` asks for your DNS provider's API token.")
     if not setup.disk:
         click.echo("There are no backups yet. To add them later: `rpiomega backup init --usb`")
+    if not setup.alert_url:
+        click.echo("Nobody is told when a backup or an update fails. To get alerts later: `rpiomega help monitoring`")

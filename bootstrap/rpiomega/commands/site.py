@@ -112,4 +112,5 @@ def rm(name: str) -> None:
         registered.current = ""
     registered.write()
     pending.forget_token(file)
+    pending.forget_alert_url(file)
     click.echo(f"{name} is no longer registered; {file} is unchanged")

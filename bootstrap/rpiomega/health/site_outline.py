@@ -62,6 +62,7 @@ class IngressOutline:
 @dataclass(frozen=True)
 class MonitoringOutline:
     receivers: bool  # whether there are any
+    history: bool = True
 
 
 @dataclass(frozen=True)
@@ -83,6 +84,11 @@ class SiteOutline(Roles[NodeOutline]):
     monitoring_node: str
     monitoring_deputy: str
     swarm: SwarmOutline
+
+    @property
+    def history_node(self) -> str:
+        """Return the name of the node that runs Prometheus, or ""."""
+        return self.monitoring_node if self.monitoring.history else ""
 
     @cached_property
     def all_nodes(self) -> dict[str, NodeOutline]:

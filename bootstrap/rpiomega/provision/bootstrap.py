@@ -24,7 +24,17 @@ from rpiomega.node.steps.salt import InstallSalt
 from rpiomega.node.steps.sources import ConfigureSources
 from rpiomega.node.steps.veth import UnmanageVeth
 from rpiomega.node.steps.workload import start_containers
-from rpiomega.provision import firewall, keys, packages, prepare, salt_builds, static_address, upload, workload
+from rpiomega.provision import (
+    alert_setup,
+    firewall,
+    keys,
+    packages,
+    prepare,
+    salt_builds,
+    static_address,
+    upload,
+    workload,
+)
 from rpiomega.provision.preflight import Preflight, warn_about_memory, warn_about_pool
 from rpiomega.provision.reboot import reboot
 from rpiomega.provision.salt_builds import Builders, SaltBuildCache
@@ -35,7 +45,7 @@ from rpiomega.remote.bulk import Bulk, Row
 from rpiomega.remote.node import Node, Outcomes
 from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import Remote
-from rpiomega.site import SiteNode, locks
+from rpiomega.site import SiteNode, locks, pending
 
 SALT_INCOMING = "/opt/rpiomega/incoming"
 # Seconds to wait for the master's key: the master may have to build Salt first.
@@ -187,8 +197,11 @@ class Bootstrap:
         # Salt comes first: other nodes wait for its build, and the user of its packages must read the site file.
         steps = self._salt(remote, row, inventory.salt, is_master=True)
         steps.append(upload.formula_step(self.session, remote, row, inventory))
+        steps += alert_setup.master_steps(self.session)  # before Master, which gives the file to its user
         with SiteSync(self.session, self.preflight.memberships[row.name]).sending() as site_files:
             outcomes = self._run_steps(remote, row, [*steps, site_files, *upload.master_steps(self.site, inventory)])
+        if not self.session.dry_run:
+            pending.forget_alert_url(self.site_file)
         return outcomes[Master].result
 
     def _prepare(self, node: Node, name: str, identity: Identity) -> str:

@@ -62,9 +62,9 @@ def _groups(site: Site, node: SiteNode) -> list[str]:
         "replication": has_swarm and is_manager and bool(site.replication.size),
         "rest_server": node.name == site.backup_node,
         "upgrades": site.upgrades.security,
-        "exporter": bool(site.monitoring_node),
-        "prometheus": is_monitor,
-        "history": is_monitor,
+        "exporter": bool(site.history_node),
+        "prometheus": node.name == site.history_node,
+        "history": node.name == site.history_node,
         "alertmanager": bool(site.monitoring.receivers) and (is_monitor or node.name == site.monitoring_deputy),
     }
     return [group for group in is_needed if is_needed[group]]

@@ -9,6 +9,7 @@ from omega.core import layout
 from omega.repository import generations
 from rpiomega.errors import Refused
 from rpiomega.node.steps.membership import Membership
+from rpiomega.provision import alert_setup
 from rpiomega.remote.session import Session
 from rpiomega.site import Site
 
@@ -41,7 +42,10 @@ def required(site: Site, names: Collection[str]) -> list[RequiredSecret]:
 
 def require_present(session: Session, names: Collection[str], master: Membership) -> None:
     """Raise Refused (``missing_secrets``), naming all `required` secrets that the master lacks. A dry run warns."""
-    missing = [secret for secret in required(session.site, names) if secret.path not in master.secrets]
+    present = set(master.secrets)
+    if file := alert_setup.pending_file(session):  # the bootstrap brings it
+        present.add(f"monitoring/{file}")
+    missing = [secret for secret in required(session.site, names) if secret.path not in present]
     if not missing:
         return
     causes = []

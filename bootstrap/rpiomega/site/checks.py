@@ -325,6 +325,10 @@ def _monitoring(site: Site) -> Iterator[Problem]:
     if name and name not in site.home_nodes:
         hint = f"use one of {', '.join(site.home_nodes)}, or remove this key to use the master"
         yield Problem(("monitoring", "node"), "unknown_node", f"{name} is not a node at home", hint)
+    if not site.monitoring.history and len(site.backed_up) > 1:
+        cause = "without Prometheus, no alert would report the other nodes' backups"
+        hint = "remove this key, and set monitoring.node to a node with 130 MB of free memory"
+        yield Problem(("monitoring", "history"), "several_nodes", cause, hint)
 
 
 def _downloads(site: Site) -> Iterator[Problem]:

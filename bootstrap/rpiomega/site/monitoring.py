@@ -6,6 +6,8 @@ from pydantic import Field
 
 from rpiomega.site.values import Email, Host, MonitoringFile, Name, Section
 
+MONITORING_MASTER_MEMORY_MB = 1500  # with less, Prometheus beside the Salt master leaves too little for apps
+
 
 class EmailReceiver(Section):
     """Alerts by email."""
@@ -38,6 +40,9 @@ class Monitoring(Section):
     """Metrics, their history, and alerts. Monitoring is on while this section is present, even as `monitoring: {}`."""
 
     node: Name = Field("", description="Node at home that keeps the history and sends the alerts; unset: the master.")
+    history: bool = Field(
+        True, description="`false`, for one small board: no Prometheus, and alerts only on backups, drills and updates."
+    )
     alerts: Alerts = Alerts()
     heartbeat: MonitoringFile = Field(
         "", description="File with a URL that is requested regularly, so that its service notices a silent cluster."

@@ -1,13 +1,13 @@
 """The answers of `rpiomega init` that wait for `rpiomega up`, because `init` changes no board.
 
-They include a secret, and the site's folder goes into git. So they are in a private file of the workstation, which is
+They include secrets, and the site's folder goes into git. So they are in a private file of the workstation, which is
 deleted when its last answer has been used.
 """
 
 from __future__ import annotations
 
 import hashlib
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 
 from pydantic import TypeAdapter
@@ -41,10 +41,14 @@ class DnsToken:
 
 @dataclass(frozen=True)
 class PendingSetup:
-    """What is left to set up. `disk` stays until the recovery kit is tested, `token` until the certificate works."""
+    """What is left to set up. `disk` stays until the recovery kit is tested, `token` until the certificate works.
+
+    :param alert_url: the secret of `monitoring.alerts.ntfy`, until the bootstrap has written it to the master
+    """
 
     disk: DiskChoice | None = None
     token: DnsToken | None = None
+    alert_url: str = field(default="", repr=False)
 
 
 def path(site_file: Path) -> Path:
@@ -76,9 +80,14 @@ def write(site_file: Path, setup: PendingSetup) -> None:
 
 def forget_token(site_file: Path) -> None:
     """Delete the token from a site's pending setup."""
-    write(site_file, PendingSetup(disk=read(site_file).disk))
+    write(site_file, replace(read(site_file), token=None))
 
 
 def forget_disk(site_file: Path) -> None:
     """Delete the disk from a site's pending setup."""
-    write(site_file, PendingSetup(token=read(site_file).token))
+    write(site_file, replace(read(site_file), disk=None))
+
+
+def forget_alert_url(site_file: Path) -> None:
+    """Delete the URL for the alerts from a site's pending setup."""
+    write(site_file, replace(read(site_file), alert_url=""))

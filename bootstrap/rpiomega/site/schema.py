@@ -103,10 +103,15 @@ class Site(Section, Roles[SiteNode]):
 
     @property
     def monitoring_node(self) -> str:
-        """Return the name of the node that runs Prometheus, or "" if the site file has no section `monitoring`."""
+        """Return the name of the node that sends the alerts, or "" if the site file has no section `monitoring`."""
         if "monitoring" not in self.model_fields_set:
             return ""
         return self.monitoring.node or self.master.name
+
+    @property
+    def history_node(self) -> str:
+        """Return the name of the node that runs Prometheus, or ""."""
+        return self.monitoring_node if self.monitoring.history else ""
 
     @property
     def monitoring_deputy(self) -> str:

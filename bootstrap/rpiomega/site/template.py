@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Address
 
@@ -37,9 +37,13 @@ rpiomega:
   # An unused address, outside your router's DHCP range, at which your apps are https://NAME.local.
   {ingress}
 
+  # Alerts on your phone: `rpiomega help monitoring`. ntfy names a file on the master, which has the secret URL.
+  {monitoring}
+
   # Backups, to a disk at home or to Backblaze B2: `rpiomega help backup`.
 """
 _STATIC = "The bootstrap configures static addresses. They must be outside your router's DHCP range."
+_NO_MONITORING = "# monitoring: {alerts: {ntfy: ntfy-url}}"
 _DHCP = "The boards keep their DHCP addresses. Reserve them in your router, so that they never change."
 
 
@@ -54,6 +58,7 @@ class NewSite:
     :param keys: the admins' public SSH keys
     :param domain: the owner's domain for the apps, or ""; needs `ingress`
     :param provider: the domain's DNS provider, or None; needs `email`, the contact for Let's Encrypt
+    :param monitoring: that section, or None for no alerts
     """
 
     cluster: str
@@ -67,6 +72,7 @@ class NewSite:
     domain: str = ""
     provider: str | None = None
     email: str | None = None
+    monitoring: Mapping[str, object] | None = None
 
 
 def render(site: NewSite) -> str:
@@ -83,6 +89,7 @@ def render(site: NewSite) -> str:
         user=json.dumps(site.user),
         keys="".join(f"\n      - {json.dumps(key, ensure_ascii=False)}" for key in site.keys) or " []",
         ingress=_ingress(site),
+        monitoring=f"monitoring: {_inline(dict(site.monitoring))}" if site.monitoring else _NO_MONITORING,
     )
 
 

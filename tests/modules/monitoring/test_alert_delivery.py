@@ -8,6 +8,7 @@ import os
 import socket
 import subprocess
 import threading
+import time
 import types
 from unittest import mock
 
@@ -16,11 +17,13 @@ import yaml
 from alerts_minion import NODES, Minion, alertmanager_command
 
 from omega.apps.node import replicas
-from omega.core import local_api
+from omega.core import formats, local_api
 from omega.core.polling import until
 from omega.master.unattended import notices
-from omega.monitoring import watchdog
-from omega.monitoring.settings import DeputySettings
+from omega.monitoring import collector, watchdog
+from omega.monitoring.alertmanager import active
+from omega.monitoring.backup_alerts import BackupAlerts
+from omega.monitoring.settings import BackupAlertSettings, DeputySettings, MonitoringSettings
 from omega.site import nodes as site_nodes
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
@@ -29,6 +32,7 @@ from rpiomega.node.steps.alerts import deliver_test_alert
 from rpiomega.node.steps.call import Call
 
 SECRET = "s3cret-t0pic"
+DAY = 86400
 EMAIL = {"to": "me@example.org", "server": "127.0.0.1", "port": 1, "user": "me", "password": "smtp"}
 
 
@@ -168,7 +172,7 @@ def deputy(booted, monkeypatch, alertmanager, receiver, tmp_path):
         monkeypatch.setattr(watchdog, "is_up", lambda *_: state != "off")
         for _ in range(seconds // 15):
             watcher.step(next(clock))
-        return [alert["labels"]["alertname"] for alert in watcher.request()]
+        return [alert["labels"]["alertname"] for alert in active(address)]
 
     return watch
 
@@ -200,6 +204,48 @@ def test_the_deputy_respects_a_silence_and_a_maintenance(deputy, tmp_path):
     for metrics, alerts in ((f"{with_leader}\n{maintenance}", []), ("", []), (with_leader, ["NodeDown"])):
         (tmp_path / "rpiomega.prom").write_text(metrics)
         assert deputy("off", 300) == alerts
+
+
+@pytest.fixture
+def small_board(alertmanager, receiver, tmp_path, monkeypatch):
+    """`small_board(state, seconds)`: the alerts of a board without Prometheus, so long after a restart."""
+    secrets = {name: f"{receiver.url}/ok/{name}/{SECRET}" for name in ("ntfy", "heartbeat")}
+    step = alertmanager({"history": False, "alerts": {"ntfy": "a"}, "heartbeat": "b"}, secrets)
+    settings = BackupAlertSettings("omega", step.request.arguments["address"])
+    limits = MonitoringSettings("pi1", "", backup_max_age=DAY, drill_max_age=14 * DAY)
+    monkeypatch.setattr(collector, "BACKUP_STATE", tmp_path / "state.json")
+    monkeypatch.setattr(collector, "DOCKER_PID_FILE", tmp_path / "absent")
+
+    def watch(state, seconds=0):
+        collector.BACKUP_STATE.write_text(formats.BACKUP_STATE.dumps(state) if state else "damaged")
+        (tmp_path / "rpiomega.prom").write_text(collector.collect(limits)[0])
+        watcher = BackupAlerts(settings, "pi1", tmp_path / "rpiomega.prom")
+        for now in (0, seconds / 2, seconds):
+            watcher.step(now)
+        return sorted({alert["labels"]["alertname"] for alert in active(settings.alertmanager)} - {"Heartbeat"})
+
+    return watch
+
+
+def test_a_board_without_prometheus_reports_its_backups_and_drills(small_board, receiver):
+    now = time.time()
+    good = {"last": {"ok": True}, "success": now, "drill": {"ok": True}, "proven": now}
+    failed = good | {"last": {"ok": False}, "drill": {"ok": False}}
+    assert small_board(good, DAY) == []
+    assert small_board(failed) == small_board(failed, DAY) == ["BackupFailed", "DrillFailed"]
+    until(lambda: len(receiver.requests) >= 3, 30)
+    assert sorted(receiver.requests) == [("heartbeat", "Heartbeat"), ("ntfy", "BackupFailed"), ("ntfy", "DrillFailed")]
+    assert small_board(good) == []
+
+    without_disk = good | {"last": {"ok": False}, "targets": {"disk": {"unavailable": True}}}
+    assert small_board(without_disk, 120) == small_board(without_disk) == ["BackupDiskFailed"]
+    assert small_board(good | {"vanished": {"disk": 2}}) == ["BackupsVanished"]
+    old = good | {"success": now - 2 * DAY, "proven": now - 15 * DAY}
+    assert small_board(old, 3600) == [], "it has been off, and catches up"
+    assert small_board(old, 7200) == ["BackupOverdue", "DrillOverdue"]
+    assert small_board(good) == []
+    assert small_board(None, DAY) == [], "as before the first backup"
+    assert small_board(None, 3 * DAY) == ["BackupOverdue"]
 
 
 def test_only_the_first_other_manager_is_the_deputy(tmp_path, machine_grains):

@@ -7,6 +7,9 @@ import pytest
 import salt.loader
 import yaml
 
+from omega.core import schema
+from omega.monitoring.settings import MonitoringSettings
+
 NODES = {
     "pi1": {"address": "10.0.0.1", "roles": ["master", "manager"]},
     "pi2": {"address": "10.0.0.2"},
@@ -62,6 +65,15 @@ def test_prometheus_runs_on_the_master_unless_the_site_names_a_node(compile_sls)
     chunks, _ = compile_sls("monitoring", "pi1", INSTALLED + DROP_INS + PROGRAMS, monitoring={"node": "pi2"})
     assert names(chunks, "pkg.installed") == ["prometheus-node-exporter"]
     assert names(chunks, "pkg.purged") == ["prometheus"]
+
+
+def test_without_a_history_only_the_collector_runs_and_sends_the_alerts(compile_sls):
+    existing = [*INSTALLED, *DROP_INS, *PROGRAMS, "/etc/systemd/system/rpiomega-node-exporter.service"]
+    chunks, _ = compile_sls("monitoring", "pi1", existing, monitoring={"history": False, "alerts": {"ntfy": "url"}})
+    assert (names(chunks, "pkg.installed"), names(chunks, "pkg.purged")) == ([], PACKAGES)
+    (written,) = [chunk["dataset"] for chunk in chunks if chunk["__id__"] == "monitoring.collector.settings"]
+    settings = schema.decode(MonitoringSettings, written, "metrics.json")
+    assert (settings.history, settings.backup_alerts.cluster) == ("", "omega")
 
 
 def test_no_package_is_installed_before_the_drop_in_that_keeps_it_off_the_network(compile_sls):

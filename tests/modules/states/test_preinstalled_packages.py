@@ -24,6 +24,7 @@ EVERYTHING = {
     "monitoring": {"alerts": {"ntfy": "ntfy-url"}},
     "replication": {"size": "1G"},
 }
+SMALL_BOARD = {"nodes": {"pi1": NODES["pi1"]}, "monitoring": {"history": False, "alerts": {"ntfy": "ntfy-url"}}}
 SECRETS = {"backup": {"server": {}}, "alerts": {}}
 # Docker depends on it.
 IMPLIED = {"nftables"}
@@ -79,8 +80,9 @@ def installed_by(chunks):
         (EVERYTHING, "pi1"),
         (EVERYTHING, "pi2"),
         (EVERYTHING, "pi4"),
+        (SMALL_BOARD, "pi1"),
     ],
-    ids=["plain", "no swarm or updates", "master", "deputy", "worker"],
+    ids=["plain", "no swarm or updates", "master", "deputy", "worker", "small board"],
 )
 def test_the_selection_is_that_of_the_states(highstate, settings, name):
     site, settings = site_with(settings)

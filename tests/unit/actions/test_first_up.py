@@ -13,6 +13,7 @@ from rpiomega.backup import kit as kits
 from rpiomega.backup import phrase, runs
 from rpiomega.commands import cli
 from rpiomega.errors import NodeError
+from rpiomega.node.steps.alerts import deliver_test_alert
 from rpiomega.node.steps.backup_disk import list_disk_repositories
 from rpiomega.node.steps.certificate import await_certificate, request_certificate
 from rpiomega.node.steps.usb_disk import MountUsbDisk, UsbDisk, list_usb_disks
@@ -96,6 +97,18 @@ def test_one_apply_gives_the_disk_the_certificate_a_backup_and_the_kit(cluster):
 
     assert cluster.run("up").exit_code == 0
     assert cluster.events == ["bootstrap", "apply"]
+
+
+@pytest.mark.parametrize("error", [None, NodeError("ntfy did not accept the alert: 404")])
+def test_the_first_up_needs_no_file_on_the_master_and_tests_the_alerts(cluster, error):
+    cluster.edit(ingress=INGRESS, monitoring={"alerts": {"ntfy": "ntfy-url"}})
+    pending.write(cluster.site_file, PendingSetup(CHOICE, TOKEN, "https://ntfy.sh/s3cret"))
+    cluster.node.answers[deliver_test_alert] = cluster._event("alert", ["ntfy"])
+    if error:
+        cluster.errors["alert"] = error
+    done = cluster.run("up")
+    assert cluster.events == [*EVERYTHING, "alert"], done.output
+    assert (done.exit_code, "rpiomega alerts test" in done.output) == ((1, True) if error else (0, False))
 
 
 @pytest.mark.parametrize("event", ["mount", "bootstrap", "request", "served", "kit"])

@@ -12,6 +12,7 @@ from site_problems import on_master
 from rpiomega.actions import backup_disk
 from rpiomega.commands import certificate, init
 from rpiomega.commands.cli import main
+from rpiomega.provision import alert_setup
 from rpiomega.provision.scan.run import ScannedHost
 from rpiomega.site import checks, load, pending
 from rpiomega.site.pending import DiskChoice, DnsToken, PendingSetup
@@ -62,7 +63,7 @@ def test_a_scan_takes_the_boards_with_ssh_and_does_not_make_their_leases_static(
 
 def test_questions_offer_the_scanned_boards_and_repeat_after_an_invalid_address(site_file, monkeypatch):
     monkeypatch.setattr(init, "_has_terminal", lambda: True)
-    result = run("init", answers="007\nomega\n\ny\n10.0.0\n10.0.0.10\ny\n10.0.0.20\nhome.local\nExample.org\n\nn\n\n")
+    result = run("init", answers="007\nomega\n\ny\n10.0.0\n10.0.0.10\ny\n10.0.0.20\nhome.local\nExample.org\n\nn\n\n\n")
     assert result.exit_code == 0, result.output
     site = load(site_file)
     assert (site.cluster, site.users.admin, site.ingress.address) == ("007", "omega", "10.0.0.20")
@@ -73,7 +74,7 @@ def test_questions_offer_the_scanned_boards_and_repeat_after_an_invalid_address(
 def test_the_domain_is_optional_and_needs_the_ingress(site_file, monkeypatch):
     assert run("init", "--host", "10.0.0.10", "--domain", "example.org").exit_code == 2
     monkeypatch.setattr(init, "_has_terminal", lambda: True)
-    assert run("init", answers="\n\n\ny\n10.0.0.10\ny\n10.0.0.20\n\nn\n\n").exit_code == 0
+    assert run("init", answers="\n\n\ny\n10.0.0.10\ny\n10.0.0.20\n\nn\n\n\n").exit_code == 0
     assert load(site_file).ingress.domain == ""
 
 
@@ -92,7 +93,7 @@ def test_the_token_and_the_disk_wait_in_a_private_file_outside_the_site(site_fil
     monkeypatch.setattr(init, "_has_terminal", lambda: True)
     monkeypatch.setattr(certificate, "_has_terminal", lambda: True)
     plug_in(monkeypatch, {"10.0.1.57": 1000, "10.0.1.60": 2000})
-    answers = "\n\n\ny\n10.0.0.10\ny\n10.0.0.20\nexample.org\n../desec\nDeSEC\nme\nme@example.org\ns3cret\n1\n"
+    answers = "\n\n\ny\n10.0.0.10\ny\n10.0.0.20\nexample.org\n../desec\nDeSEC\nme\nme@example.org\ns3cret\n1\n\n"
     result = run("init", answers=answers)
     assert result.exit_code == 0, result.output
     disk = DiskChoice("rpiomega-2", model="Passport", size=2000)
@@ -107,9 +108,80 @@ def test_the_token_and_the_disk_wait_in_a_private_file_outside_the_site(site_fil
 def test_a_disk_that_up_cannot_mount_is_not_offered_and_a_mounted_one_can_be_named(site_file, monkeypatch, columns):
     monkeypatch.setattr(init, "_has_terminal", lambda: True)
     plug_in(monkeypatch, {"10.0.1.60": 2000}, **columns)
-    result = run("init", answers="\n\n\nn\nn\ny\nn\nsrv\npi:/srv/Media\nrpiomega-2:/srv/Media\n")
+    result = run("init", answers="\n\n\nn\nn\ny\nn\nsrv\npi:/srv/Media\nrpiomega-2:/srv/Media\n\n")
     assert result.exit_code == 0, result.output
     assert pending.read(site_file) == PendingSetup(DiskChoice("rpiomega-2", "/srv/Media"))
+
+
+def give_memory(monkeypatch, megabytes):
+    """Give boards their memory: {address: MB}. The others do not answer."""
+
+    def meminfo(address, _login, _script):
+        if address in megabytes:
+            return CompletedProcess([], 0, f"Welcome\nMemTotal:       {megabytes[address] * 1024} kB\nMemFree: 1 kB\n")
+        return None
+
+    monkeypatch.setattr(alert_setup, "run_script", meminfo)
+
+
+def test_the_url_for_alerts_is_asked_for_until_it_is_valid_and_stays_secret(site_file, monkeypatch):
+    monkeypatch.setattr(init, "_has_terminal", lambda: True)
+    plug_in(monkeypatch, {})
+    give_memory(monkeypatch, {})
+    result = run("init", answers="\n\n\nn\nn\nn\n\ns3cret\nhttps://ntfy.sh/my s3cret\nhttps://ntfy.sh/s3cret\n")
+    assert result.exit_code == 0, result.output
+    assert result.output.count("https://ntfy.sh/TOPIC;") == 2
+    assert pending.read(site_file) == PendingSetup(alert_url="https://ntfy.sh/s3cret")
+    assert load(site_file).monitoring.receivers == {"ntfy"}
+    assert "s3cret" not in result.output + "".join(path.read_text() for path in site_file.parent.rglob("*"))
+
+
+@pytest.mark.parametrize(
+    ("typed", "url"),
+    [
+        ("\ufeff https://ntfy.sh/t0pic/\r\n", "https://ntfy.sh/t0pic"),
+        ("ntfy.sh/t0pic", "https://ntfy.sh/t0pic"),
+        ('"Http://10.0.0.5:8080/ntfy/t0pic?auth=QmVh"', "http://10.0.0.5:8080/ntfy/t0pic?auth=QmVh"),
+        *[
+            (typed, "")
+            for typed in ("", "t0pic", "https://ntfy.sh/", "ftp://ntfy.sh/t0pic", "ntfy.sh/t0pic\nntfy.sh/b")
+        ],
+    ],
+)
+def test_the_url_for_alerts_is_read_as_people_save_it(site_file, monkeypatch, tmp_path, typed, url):
+    give_memory(monkeypatch, {})
+    (tmp_path / "url").write_text(typed)
+    result = run("init", "--host=10.0.0.10", "--alerts-file=url")
+    assert (result.exit_code, site_file.exists()) == ((0, True) if url else (2, False))
+    assert pending.read(site_file).alert_url == url
+    assert "t0pic" not in result.output
+
+
+@pytest.mark.parametrize(
+    ("megabytes", "history_node"),
+    [
+        ([900], ""),
+        ([None], ""),
+        ([3800], "rpiomega-master"),
+        ([900, 900], "rpiomega-2"),
+        ([900, 900, 1900], "rpiomega-3"),
+    ],
+)
+def test_prometheus_runs_only_where_a_board_can_afford_it(site_file, monkeypatch, megabytes, history_node):
+    memory = {f"10.0.0.{10 + index}": size for index, size in enumerate(megabytes)}
+    give_memory(monkeypatch, {address: size for address, size in memory.items() if size})
+    hosts = [f"--host={address}" for address in memory]
+    assert run("init", *hosts, "--alerts-file=-", answers="ntfy.sh/topic").exit_code == 0
+    site = load(site_file)
+    assert (site.history_node, site.monitoring_node) == (history_node, history_node or "rpiomega-master")
+    assert on_master(yaml.safe_load(site_file.read_text())["rpiomega"]) == []
+
+
+def test_a_second_board_needs_prometheus(site_file):
+    run("init", "--host=10.0.0.10", "--host=10.0.0.11")
+    site_file.write_text(site_file.read_text() + "  monitoring: {history: false}\n")
+    result = run("check")
+    assert (result.exit_code, "monitoring.history" in result.output) == (2, True)
 
 
 DOMAIN = ("--host=10.0.0.10", "--ingress=10.0.0.20", "--domain=example.org")

@@ -38,9 +38,7 @@ def take(site: SiteOutline) -> DashboardSnapshot:
         answers = {name: pool.submit(_ask, site, name) for name in site.nodes}
     errors = {name: error for name, answer in answers.items() if isinstance(error := answer.exception(), NodeError)}
     results = {name: answer.result() for name, answer in answers.items() if name not in errors}
-    history = (
-        results.get(site.monitoring_node, {}).get(read_metric_history) or errors.get(site.monitoring_node) or History()
-    )
+    history = results.get(site.history_node, {}).get(read_metric_history) or errors.get(site.history_node) or History()
     cluster = query.compose(site, results, errors)
     return (
         DashboardSnapshot(cluster, history)
@@ -66,7 +64,7 @@ def answer(site: SiteOutline, name: str) -> dict[str, dict[str, Any]]:
 
 def _calls(site: SiteOutline, name: str) -> list[Call[Any]]:
     calls = query.calls(site, name)
-    if name == site.monitoring_node:
+    if name == site.history_node:
         calls.append(READ_HISTORY)
     return calls
 

@@ -15,10 +15,10 @@ from rpiomega.site import instances, load
 
 def take(session: Session) -> DashboardSnapshot:
     """Query all nodes, and meanwhile Prometheus in one more SSH job. Raise Stopped if interrupted."""
-    monitoring_node = session.site.monitoring_node
+    history_node = session.site.history_node
     _ = session.pool  # created on first use, which must not happen in two threads at once
     with ThreadPoolExecutor(1) as background:
-        history = background.submit(_read_history, session, monitoring_node)
+        history = background.submit(_read_history, session, history_node)
         cluster = gather(session, show_progress=False)
         try:
             return DashboardSnapshot(cluster, history.result())

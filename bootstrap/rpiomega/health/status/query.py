@@ -25,7 +25,7 @@ def calls(site: AnySite, name: str) -> list[Call[Any]]:
     if site.backup.enabled and name in site.backed_up:
         result.append(Call.of(read_backup_state))
     if name in (site.monitoring_node, site.monitoring_deputy):
-        result.append(Call.of(read_monitoring_health, name == site.monitoring_node, bool(site.monitoring.receivers)))
+        result.append(Call.of(read_monitoring_health, name == site.history_node, bool(site.monitoring.receivers)))
     return result
 
 

@@ -1,19 +1,22 @@
-"""Checks on the monitoring node that alerts are delivered."""
+"""Gives the master a receiver of alerts, and checks on the monitoring node that alerts are delivered."""
 
 from __future__ import annotations
 
 import collections
 import datetime
+import os
 import re
 import time
 from dataclasses import dataclass, field
 from typing import Any
 
-from omega.core import local_api
+from omega.core import layout, local_api
 from omega.core.schema import Name
 from omega.monitoring import prometheus, silence
 from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
+from rpiomega.node.files import File
+from rpiomega.node.step import Diff, Step
 
 UNIT, PROMETHEUS_UNIT = "rpiomega-alertmanager", "rpiomega-prometheus"
 ALERTMANAGER = "http://127.0.0.1:9093"  # monitoring.alertmanager in salt/rpiomega/defaults.yaml
@@ -44,6 +47,27 @@ class MonitoringHealth:
     stopped: list[Name] = field(default_factory=list)
     errors: dict[Name, str] = field(default_factory=dict)
     stale: str = ""
+
+
+@dataclass
+class ReceiverSecret(Step[None]):
+    """Writes the secret of a receiver to the master's file `name`, which omega.secrets.alerts reads."""
+
+    step_name = "receiver_secret"
+
+    name: str
+    secret: str = field(repr=False)
+
+    def _file(self) -> File:
+        return File(f"{layout.SECRETS}/monitoring/{self.name}", f"{self.secret}\n", 0o600)
+
+    def check(self) -> Diff:
+        file = self._file()
+        return Diff([f"write {file.path}"] if file.diff(self.board) else [])  # the file's diff has the secret
+
+    def apply(self) -> None:
+        os.makedirs(self.board.path(layout.SECRETS), mode=0o700, exist_ok=True)
+        self._file().apply(self.board)
 
 
 def read_monitoring_health(board: Board, has_prometheus: bool, has_alertmanager: bool) -> MonitoringHealth:

@@ -31,6 +31,8 @@ def test_alertmanager_runs_with_every_receiver(host, monitoring):
 
 
 def test_prometheus_evaluates_the_alert_rules(host, monitoring):
+    if not monitoring["history"]:
+        pytest.skip("the site has monitoring.history: false")
     groups = get(host, f"http://{monitoring['prometheus']}/api/v1/rules")["data"]["groups"]
     rules = [rule for group in groups if group["name"] == "rpiomega" for rule in group["rules"]]
     assert rules, "Prometheus has not loaded the rules"

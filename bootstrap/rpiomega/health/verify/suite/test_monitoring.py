@@ -10,7 +10,7 @@ FETCH = "import http.client as h, sys; c = h.HTTPConnection(sys.argv[1], timeout
 
 def test_the_exporter_runs_only_if_configured(host, site):
     service = host.service("rpiomega-node-exporter")
-    configured = bool(site["monitoring"]["node"])
+    configured = bool(site["monitoring"]["node"]) and site["monitoring"]["history"]
     assert service.is_running == configured, f"rpiomega-node-exporter is {'not ' if configured else 'still '}running"
     assert not configured or service.is_enabled, "rpiomega-node-exporter is not enabled"
 
@@ -25,8 +25,8 @@ def test_the_metrics_of_the_node_are_current(host, site):
 
 @pytest.mark.hint("rpiomega apply; if that does not help, on {node}: sudo journalctl -u rpiomega-prometheus")
 def test_prometheus_scrapes_exactly_the_nodes_of_the_site(host, site, name):
-    if site["monitoring"]["node"] != name:
-        pytest.skip("only the monitoring node runs Prometheus")
+    if site["monitoring"]["node"] != name or not site["monitoring"]["history"]:
+        pytest.skip("this node runs no Prometheus")
     script = f"{FETCH}; sys.stdout.buffer.write(c.getresponse().read())"
     result = host.run("python3 -I -c %s %s /api/v1/targets", script, site["monitoring"]["prometheus"])
     assert result.rc == 0, "Prometheus is not responding"
