@@ -10,10 +10,10 @@ from rpiomega.node import salt_config
 from rpiomega.node.doctor.system import BootFacts
 from rpiomega.node.steps.doctor import BoardFacts
 from rpiomega.site import Site, SiteNode
+from rpiomega.site.monitoring import MONITORING_MASTER_MEMORY_MB
 
 # A board reports less than its nominal size, about 900 MB for 1 GB, so the limits lie between the sizes that are sold.
 MANAGER_MEMORY_MB = 750
-MONITORING_MASTER_MEMORY_MB = 1500
 
 
 def memory_cgroup(node: str, facts: BoardFacts) -> Iterator[Finding]:
