@@ -3,6 +3,7 @@
 import concurrent.futures
 import os
 import signal
+import subprocess
 
 import fake_app
 import pytest
@@ -101,6 +102,8 @@ def test_a_manual_app_fails_over_only_on_command(site):
 def test_no_write_is_lost_by_a_move_or_switching_off(site):
     a, b, c = site.replicate(AUTO)
     container = a.start_container()
+    checkpoint = b.pool / "checkpoint-1"  # as from before a rollback, when b was the primary
+    subprocess.run(["btrfs", "subvolume", "create", checkpoint], check=True)
     assert a.call("move", target="c") == "c"
     assert container.returncode is not None
     assert not a.is_mounted()
@@ -113,6 +116,7 @@ def test_no_write_is_lost_by_a_move_or_switching_off(site):
     assert not c.is_mounted()
     assert c.data() == {"first", LAST_WRITE, "later"}
     wait("the copies to be deleted", lambda: not a.call("snapshots") and not b.call("snapshots"))
+    assert checkpoint.exists()
 
 
 def test_the_standby_accepts_a_stream_only_from_the_primary(site):
