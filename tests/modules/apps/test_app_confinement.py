@@ -88,3 +88,23 @@ def test_an_app_that_mounts_the_backup_disk_cannot_touch_the_backups(site, app, 
         attack = "echo >/media/rpiomega-home/snapshot; echo film >>/media/film"
         site.master.run(f"docker exec {container['Id']} sh -c '{attack}'")
     assert site.master.run("cat /mnt/usb/rpiomega-home/snapshot /mnt/usb/film").split() == ["saved", "film", "film"]
+
+
+@pytest.fixture
+def data_disk(site):
+    site.master.run("truncate -s 16M /srv/disk.img; mkfs.ext4 -q /srv/disk.img; mkdir -p /mnt/storage")
+    site.master.run("mount -o loop /srv/disk.img /mnt/storage; mkdir -p /mnt/storage/.rpiomega-kept/photos-1")
+    site.master.run("echo photo >/mnt/storage/.rpiomega-kept/photos-1/only-copy")
+    yield
+    site.master.run("umount --lazy /mnt/storage; rm /srv/disk.img")
+
+
+def test_an_app_that_mounts_a_disk_cannot_touch_its_kept_data(site, app, data_disk):
+    app.main["volumes"].append("/mnt/storage/.rpiomega-kept:/kept")
+    assert "path:/mnt/storage/.rpiomega-kept" in app.deploy(code=2).output
+    app.main["volumes"][-1] = "/mnt/storage:/media"
+    app.deploy()
+    (container,) = app.containers()
+    attack = "echo >/media/.rpiomega-kept/photos-1/only-copy; echo film >/media/film"
+    site.master.run(f"docker exec {container['Id']} sh -c '{attack}'")
+    assert site.master.run("cd /mnt/storage; cat .rpiomega-kept/photos-1/only-copy film").split() == ["photo", "film"]
