@@ -41,7 +41,7 @@ dashboard.settings:
         'backup_node': omega.backup.node,
         'formula': {'remote': omega.formula.remote != ''},
         'ingress': {'address': ingress.address, 'domain': ingress.domain, 'dashboard': ingress.dashboard},
-        'monitoring': {'receivers': receivers | select | list != []},
+        'monitoring': {'receivers': receivers | select | list != [], 'history': monitoring.history},
         'monitoring_node': monitoring.node,
         'monitoring_deputy': monitoring.deputy,
         'swarm': {'enabled': true},
