@@ -17,7 +17,7 @@ from omega.core.errors import Failure
 from rpiomega.actions import build, master_archive
 from rpiomega.actions.backup import read_state
 from rpiomega.actions.backup_access import lend_access
-from rpiomega.actions.deploy.restore import data_of_other_nodes, restore_moved_apps
+from rpiomega.actions.deploy.restore import allowed_paths, data_of_other_nodes, restore_moved_apps
 from rpiomega.actions.states import StateRun, apply_highstate, apply_on_node, apply_states, failed_nodes, lines
 from rpiomega.backup import restore
 from rpiomega.backup.discovery import list_disk
@@ -181,6 +181,7 @@ class Recovery:
         if request is None:
             self.session.say(f"{row.name}: folders and volumes: already restored")
             return
+        request = replace(request, allowed=allowed_paths(self.session, row.name))
         if self.has_survivors:
             request = replace(request, skip=data_of_other_nodes(self.session, row.name))
         try:

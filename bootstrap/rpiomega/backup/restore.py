@@ -51,6 +51,7 @@ class RestoreRequest:
     :param app: the app that has the file
     :param snapshots: the IDs of that app's backup; see `omega.plans.backups`
     :param skip: the folders and volumes that a node does not get back, because other nodes have their apps
+    :param allowed: the paths that a node's apps and stacks may write; it gets them back also in a system location
     """
 
     scope: str
@@ -64,6 +65,7 @@ class RestoreRequest:
     app: str = ""
     snapshots: list[str] = field(default_factory=list)
     skip: list[str] = field(default_factory=list)
+    allowed: list[str] = field(default_factory=list)
 
 
 def remaining(restored: dict[str, Any], at: float = 0.0) -> RestoreRequest | None:

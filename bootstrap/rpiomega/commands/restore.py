@@ -10,7 +10,7 @@ import click
 from omega.plans.restore import AppRestoreOptions
 from rpiomega.actions import app_files
 from rpiomega.actions import restore as action
-from rpiomega.actions.deploy.restore import data_of_other_nodes, restore_app, select_file_backup
+from rpiomega.actions.deploy.restore import allowed_paths, data_of_other_nodes, restore_app, select_file_backup
 from rpiomega.actions.restore_cluster import ClusterRestoreRequest, restore_cluster
 from rpiomega.apps.locations import AppPath
 from rpiomega.backup import restore as restores
@@ -44,7 +44,7 @@ def app(session: Session, name: str, **given: Any) -> None:
 
     The backup may be from any node that had the app at the time, even a dead one. The app runs until the backup is
     downloaded. Its current data is kept (`rpiomega kept ls`), and returns if the restored version fails. A library,
-    such as a folder of photos, is restored only if it is empty.
+    such as a folder of photos, gets the files that it lacks, and none of its files is replaced.
     """
     restore_app(session, name, AppRestoreOptions(**given))
 
@@ -133,7 +133,9 @@ def node(session: Session, name: str, at: float, force: bool) -> None:
     name = session.select_one(name)
     session.require_confirmable()
     skip = data_of_other_nodes(session, name)
-    _restore(session, name, RestoreRequest("node", at=at, dry_run=session.dry_run, force=force, skip=skip))
+    allowed = allowed_paths(session, name)
+    request = RestoreRequest("node", at=at, dry_run=session.dry_run, force=force, skip=skip, allowed=allowed)
+    _restore(session, name, request)
 
 
 def _restore(session: Session, node: str, request: RestoreRequest) -> None:

@@ -43,6 +43,7 @@ class Cluster:
         self.events, self.restored, self.failed, self.not_saved, self.marker = [], {}, [], "", ""
         self.warnings = []
         self.skipped = []
+        self.allowed = set()
 
     def of(self, name):
         return [operation for node, operation in self.events if node in (name, "*")]
@@ -60,6 +61,7 @@ class Cluster:
     def restore(self, _session, row, request):
         self.events.append((row.name, request.scope))
         self.skipped += request.skip
+        self.allowed.update(request.allowed)
         if request.scope == self.not_saved:
             raise restore.BackupNotFound("no snapshot")
         left = self.failed if request.scope == "node" else []
@@ -96,6 +98,7 @@ def cluster(monkeypatch):
     monkeypatch.setattr(restore, "run", cluster.restore)
     monkeypatch.setattr(recovery, "restore_moved_apps", lambda *_: [])
     monkeypatch.setattr(recovery, "data_of_other_nodes", lambda *_: ["moved_data"])
+    monkeypatch.setattr(recovery, "allowed_paths", lambda *_: ["/etc/pihole"])
     monkeypatch.setattr(live, "write", cluster.record("secrets", 0))
     monkeypatch.setattr(KeyRevocation, "_run", cluster.record("b2_key"))
     monkeypatch.setattr(apply.Bootstrap, "run", bootstrap)
@@ -284,6 +287,11 @@ def test_steps_and_changes_are_only_in_the_log(cluster, recover, capsys, tmp_pat
     output, log = capsys.readouterr().out, (tmp_path / "m.log").read_text()
     assert "an internal" not in output and str(tmp_path) in output
     assert "an internal step" in log and "an internal change" in log
+
+
+def test_a_new_card_is_told_which_system_locations_the_owner_has_allowed(cluster, session):
+    replace(session, "w")
+    assert cluster.allowed == {"/etc/pihole"}
 
 
 def test_only_a_replacement_leaves_out_the_apps_of_other_nodes(cluster, session):

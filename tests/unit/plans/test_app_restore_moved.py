@@ -112,3 +112,15 @@ def test_the_master_remembers_an_apps_nodes_beyond_its_removal(tmp_path, monkeyp
     recorded = placement_history.read(record_store.placement_history_path(secrets, APP))
     assert [assignment.node for assignment in recorded] == ["a", "b", placement_history.MANAGERS]
     assert placement_history.node_at(recorded, before) == "a"
+
+
+def test_a_new_card_may_get_only_the_paths_that_its_own_apps_write(monkeypatch):
+    record = lost().record
+    mounts = [
+        {"type": "bind", "source": path, "target": path} for path in ("/etc/pihole", "/etc", "/var/run/docker.sock")
+    ]
+    mounts.append({"type": "bind", "source": "/etc/ssh", "target": "/keys", "read_only": True})
+    next(iter(record.version.services.values()))["volumes"] = mounts
+    monkeypatch.setattr(records, "read", lambda session: {APP: record})
+    assert [path for path in action.allowed_paths(None, "a") if not path.startswith(FOLDER)] == ["/etc/pihole"]
+    assert not action.allowed_paths(None, "b")

@@ -7,12 +7,13 @@ from collections.abc import Collection
 from dataclasses import replace
 
 from omega.apps import naming
+from omega.apps.permissions import Footprint
 from omega.apps.records import placement_history, record_store
 from omega.apps.records.placement_history import AppBackup
 from omega.apps.records.record_store import AppRecord
 from omega.core import layout, rfc3339
 from omega.core.errors import Failure
-from omega.core.service_data import bound_folder, within
+from omega.core.service_data import bound_folder, is_system_path, within
 from omega.plans import backups
 from omega.plans.restore import AppRestoreOptions, gather, plan_restore, prepare
 from rpiomega.actions.app_files import DeployedApp
@@ -79,6 +80,22 @@ def data_of_other_nodes(session: Session, node: str) -> list[str]:
             volumes = [volume["name"] for volume in record.version.own_volumes()]
             data += [name for name in volumes if name.startswith(f"{app}_")]
     return data
+
+
+def allowed_paths(session: Session, node: str) -> list[str]:
+    """Return the host paths that the owner has allowed a node's apps and the stacks to write, such as /etc/pihole.
+
+    Without an answer of the master, return none: the restore then names the system locations that it has refused.
+    """
+    try:
+        deployed = records.read(session)
+    except Failure:
+        return []
+    paths = set()
+    for name, record in deployed.items():
+        if not isinstance(record, AppRecord) or record.node == node:
+            paths |= {mount.path for mount in Footprint.of(name, record).mounts if mount.writable}
+    return sorted(path for path in paths if not is_system_path(path))
 
 
 def restore_moved_apps(session: Session, nodes: Collection[str], at: float) -> list[str]:
