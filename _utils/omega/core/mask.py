@@ -15,7 +15,7 @@ _NAME = re.compile(r"(?i)pass(word|wd)?$|secret$|token$|basicauth|api[_-]?key$")
 _LOGIN = re.compile(r"(://[^\s/@:]*:)[^\s/]+(?=@)")
 _USER = re.compile(r"(?<![^\s:])([^\s:]*:).+")
 # Broader than `_LOGIN`: also matches a URL without a scheme, or with any character in the password.
-_MAY_BE_LOGIN = re.compile(r"(?s)(?://|:).*[@\uff20]|%40")
+_MAY_BE_LOGIN = re.compile(r"(?s)\A(?:(?!//)[^:])*(?://|:).*[@\uff20]|%40")
 MIN_LENGTH = 4  # characters; a shorter value would match all over a text
 SECRET_NAME = re.compile(r"(?i)pass|secret|token|credential|auth|salt|key|(^|[_.-])(pwd?|pin|psk|code)($|[_.-])")
 SECRET_OPTION = re.compile(r"""(?i)(--[\w.-]{0,64}(?:pass|password|secret|token|key)[ =])("[^"]*"|'[^']*'|\S+)""")

@@ -9,7 +9,7 @@ from typing import Any
 
 import yaml
 
-from omega.core import formats, mask
+from omega.core import formats, input_limits, limited_yaml, mask
 from omega.site import plain_yaml
 from omega.site.check import TOP
 
@@ -36,8 +36,7 @@ def read(folder: str) -> Any:
     """
     path = os.path.join(folder, NAME)
     try:
-        with open(path, encoding="utf-8") as file:
-            data = copy.deepcopy(_parse_once(file.read()))
+        data = copy.deepcopy(_parse_once(input_limits.read(path).decode("utf-8")))
     except FileNotFoundError:
         raise ValueError(f"{path}: no such site file; {UPLOAD_HINT}, or `rpiomega init` without a master") from None
     except OSError as error:
@@ -62,41 +61,40 @@ def _parse_once(text: str) -> Any:
 def parse(text: str) -> Any:
     """Return the content of a site file; None if it is empty.
 
-    :raises InvalidYaml: a syntax error, Jinja, a duplicate key, or a value that YAML converts unexpectedly
+    :raises InvalidYaml: a syntax error, Jinja, a duplicate key, a value that YAML converts unexpectedly, or a limit
     """
     if line := plain_yaml.jinja(text):
         raise InvalidYaml("Jinja is not supported, because rpiomega also reads the file without Salt", line)
     try:
-        loader = yaml.SafeLoader(text)
+        loader = limited_yaml.Loader(text)
         node = loader.get_single_node()
         if node is None:
             return None
-        _walk(node, ())
+        _walk(node)
         return loader.construct_document(node)
     except yaml.MarkedYAMLError as error:
         # Not str(error), which quotes the line: it may contain a secret.
         context = error.context and error.context_mark and f"{error.context} on line {error.context_mark.line + 1}"
         cause = f"{error.problem} ({context})" if context else str(error.problem)
         raise InvalidYaml(cause, error.problem_mark.line + 1 if error.problem_mark else None) from None
-    except (yaml.YAMLError, ValueError, RecursionError) as error:
+    except (KeyError, AttributeError):  # PyYAML's errors for `!!bool text` and `!!timestamp text`
+        raise InvalidYaml("a value does not match its tag; delete the tag") from None
+    except (yaml.YAMLError, ValueError) as error:
         raise InvalidYaml(" ".join(str(error).split())) from None
 
 
-def _walk(node: yaml.Node, parents: tuple[yaml.Node, ...]) -> None:
-    if any(node is parent for parent in parents):
-        raise _error("recursive alias", node)
-    parents = (*parents, node)
+def _walk(node: yaml.Node) -> None:
     unsupported = plain_yaml.unusable(node)
     if unsupported:
         raise _error("; ".join(unsupported), node)
     if isinstance(node, yaml.MappingNode):
         _check_keys(node)
         for _, value in node.value:
-            _walk(value, parents)
+            _walk(value)
         _check_merges(node)
     elif isinstance(node, yaml.SequenceNode):
         for value in node.value:
-            _walk(value, parents)
+            _walk(value)
     elif isinstance(node, yaml.ScalarNode) and node.style is None and node.tag.rpartition(":")[2] in CONVERTED_TYPES:
         _check_conversion(node)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from typing import Any
 
 # Values that PyYAML's `construct_object` refuses: a number with more digits than Python reads, or an impossible date.
@@ -49,8 +50,7 @@ def shared(node: Any) -> list[str]:
 
     :param node: a PyYAML mapping node
     """
-    names = _merged(node)
-    return sorted({name for name in names if names.count(name) > 1})
+    return sorted(name for name, count in Counter(_merged(node)).items() if count > 1)
 
 
 def _merged(node: Any) -> list[str]:

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import difflib
-import io
+import functools
 import ipaddress
+import json
 import os
 import re
 import shutil
@@ -16,8 +17,6 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, ClassVar
 
-import dotenv
-import dotenv.variables
 import yaml
 
 from omega.apps import mounts
@@ -25,6 +24,7 @@ from omega.apps.node import replicas
 from omega.apps.records import record_store
 from omega.core import compose_file, process, service_data
 from rpiomega.apps import inputs
+from rpiomega.apps.inputs import SECTIONS
 from rpiomega.errors import BadInput
 from rpiomega.site import selection
 
@@ -36,7 +36,6 @@ OVERRIDE_FILES = (
     "docker-compose.override.yml",
     "docker-compose.override.yaml",
 )
-SECTIONS = ("services", "networks", "volumes", "configs", "secrets")
 TIMEOUT = 60  # seconds
 DOCKER_VOLUMES = "/var/lib/docker/volumes"
 CLOCK_FILES = ("/etc/localtime", "/etc/timezone")  # of the node; always mounted read-only
@@ -47,6 +46,8 @@ URL_PLACEHOLDERS = {
     f"RPIOMEGA_{name}": f"rpiomega-{name.lower()}.invalid" for name in ("URL", "URLS", "HOST", "HOSTS", "DOMAIN")
 }
 _WARNING = re.compile(r'level=warning msg="(.*)"|WARN\[\d+\] (.*)')
+# Each word of an env file that may be a variable's name. Compose decides which of them are.
+_POSSIBLE_NAME = re.compile(r"(?<![\w.-])[A-Za-z_][\w.-]*+(?=\s*[=:])", re.ASCII)
 _COMMENT = re.compile(r"(^|\s)#.*")
 AUTO = "auto"
 OFF = "off"
@@ -59,7 +60,7 @@ class Project:
     """A Compose project.
 
     :param files: those that were named or found; the first one's directory is the base of relative paths
-    :param model: with all SECTIONS, in the long syntax, interpolated, and without the services of inactive profiles.
+    :param model: with all `inputs.SECTIONS`, in the long syntax, interpolated, and without inactive profiles.
         The paths of mounts, configs and secrets are absolute, or begin with ``~/``
     :param variables: the values from the env files, of PLAIN_VARIABLES, and of `shell_variables`
     :param text: of the files and the env files
@@ -116,9 +117,8 @@ class Project:
     @property
     def used_variables(self) -> dict[str, str]:
         """The variables that the files refer to."""
-        return {
-            key: value for key, value in self.variables.items() if re.search(rf"\$\{{?{re.escape(key)}\b", self.text)
-        }
+        names = set(re.findall(r"\$\{?(\w+)", self.text))
+        return {key: value for key, value in self.variables.items() if key in names}
 
     @property
     def origin(self) -> str:
@@ -177,6 +177,7 @@ def load(
         implicit_files += env_files
     env_files = [path for path in env_files if path.is_file()]
     referenced_files = inputs.referenced_files(files, folder)  # first, because it refuses remote includes
+    text = "\n".join(inputs.read_file(path).decode(errors="replace") for path in (*files, *env_files))
 
     config = _run_config(command, environment, source)
     model = _model(config.document, source)
@@ -186,7 +187,7 @@ def load(
         files=list(files),
         model=model,
         variables=_variables(env_files, _restricted(environment, shell_variables)) | contents,
-        text="\n".join(path.read_text(errors="replace") for path in (*files, *env_files)),
+        text=text,
         notes=config.warnings,
         inputs=implicit_files + referenced_files,
         shell_variables=shell_variables,
@@ -281,15 +282,18 @@ def _run_config(command: list[str], environment: Mapping[str, str], source: str)
         result = config(private)
         messages = result.stderr.replace(alias, home).splitlines()
         if result.returncode:
-            cause = " ".join(line.strip() for line in messages if not _WARNING.search(line))
-            hint = "correct it; `docker compose config` checks the files"
-            raise BadInput(cause or result.error, hint, subject=source)
+            raise _rejection(result, messages, source)
         # A search of the text would miss included files and YAML's escapes. Compose does not sort all lists.
         expected = sorted(result.stdout.splitlines())
         used = inputs.needed(private, lambda names: sorted(config(names).stdout.splitlines()) == expected)
     text = re.sub(rf"""\b((?:source|file|device): ["']?){re.escape(alias)}""", r"\1~/.", result.stdout)
     document = yaml.load(text.replace(alias, home).replace("$$", "$"), _OutputLoader)
     return _ConfigOutput(document, _warnings(messages), used)
+
+
+def _rejection(result: process.Result, messages: Iterable[str], source: str) -> BadInput:
+    cause = " ".join(line.strip() for line in messages if not _WARNING.search(line))
+    return BadInput(cause or result.error, "correct it; `docker compose config` checks the files", subject=source)
 
 
 def _warnings(messages: Iterable[str]) -> list[str]:
@@ -337,20 +341,29 @@ def _restricted(environment: Mapping[str, str], names: Sequence[str]) -> dict[st
 
 
 def _variables(env_files: Sequence[Path], environment: Mapping[str, str]) -> dict[str, str]:
-    """Return the variables of env files and of `environment`, which takes precedence."""
-    values = dict(environment)
-    for path in env_files:
-        # The library's own interpolation would read all of os.environ.
-        for name, text in _read_env_file(path, interpolate=False).items():
-            if name not in environment:
-                values[name] = "".join(part.resolve(values) for part in dotenv.variables.parse_variables(text or ""))
-    return values
+    """Return the variables of env files as Compose reads them, and those of `environment`. Raise BadInput."""
+    names = [name for path in env_files for name in _possible_names(path)]
+    if not names:
+        return dict(environment)
+    with _reader_of(names) as path:
+        # In JSON, an unused value that is not valid UTF-8 does no harm.
+        command = [*_config_command([path], "reader", env_files, ()), "--format=json"]
+        result = process.run(command, TIMEOUT, env={**environment, **URL_PLACEHOLDERS})
+    if result.returncode:
+        raise _rejection(result, result.stderr.splitlines(), ", ".join(map(str, env_files)))
+    values = json.loads(result.stdout)["services"]["reader"].get("environment", {})
+    from_files = {name: compose_file.unescaped(value) for name, value in values.items() if value is not None}
+    return {**from_files, **environment}
 
 
-def _read_env_file(path: Path, interpolate: bool) -> dict[str, str | None]:
-    """Return the variables of an env file, if it exists. Like Compose, accept a comment that is not in UTF-8."""
-    text = path.read_text(encoding="utf-8", errors="replace") if path.is_file() else ""
-    return dotenv.dotenv_values(stream=io.StringIO(text), interpolate=interpolate)
+def _possible_names(env_file: Path) -> list[str]:
+    return _POSSIBLE_NAME.findall(inputs.read_file(env_file).decode(errors="replace"))
+
+
+def _reader_of(names: Iterable[str]) -> contextlib.AbstractContextManager[Path]:
+    """Return a temporary project whose service has these variables, so that `config` prints their values."""
+    service = {"image": "scratch", "environment": dict.fromkeys(names)}
+    return _private_file(compose_file.dumps({"services": {"reader": service}}))
 
 
 def _variables_of_secrets(
@@ -358,15 +371,13 @@ def _variables_of_secrets(
 ) -> tuple[dict[str, str], list[str]]:
     """Return ({variable: value} for the configs and secrets, the private variables of the shell that those depend on).
 
-    Compose does not print their content, and python-dotenv has other rules for quotes and ``$``. So Compose reads a
-    second project, whose service has these variables.
+    Compose does not print their content.
     """
     definitions = [*model["configs"].values(), *model["secrets"].values()]
     names = [entry["environment"] for entry in definitions if "environment" in entry]
     if not names:
         return {}, []
-    service = {"image": "scratch", "environment": dict.fromkeys(names)}
-    with _private_file(compose_file.dumps({"services": {"reader": service}})) as path:
+    with _reader_of(names) as path:
         config = _run_config(_config_command([path], model["name"], env_files, ()), environment, source)
     values = config.document["services"]["reader"].get("environment", {})
     return {name: value for name, value in values.items() if value is not None}, config.shell_variables
@@ -460,6 +471,7 @@ def without_extensions(mapping: dict[str, Any]) -> dict[str, Any]:
     return {key: value for key, value in mapping.items() if not key.startswith("x-") and value is not None}
 
 
+@functools.cache
 def _program() -> list[str]:
     """Return the command of Compose 2 or later. `make demo` puts one beside this Python."""
     standalone = shutil.which("docker-compose", path=os.path.dirname(sys.executable))
@@ -474,13 +486,20 @@ def _program() -> list[str]:
 
 def has_default_files() -> bool:
     """Return whether Compose would find a project in the working directory."""
-    is_named = os.environ.get("COMPOSE_FILE") or _read_env_file(Path(".env"), interpolate=False).get("COMPOSE_FILE")
-    return bool(is_named) or any(map(os.path.isfile, DEFAULT_FILES))
+    return any(map(os.path.isfile, DEFAULT_FILES)) or bool(_named_files(os.environ))
+
+
+def _named_files(environment: Mapping[str, str]) -> str:
+    """Return COMPOSE_FILE, from the shell or from the working directory's .env; "" if it is not set."""
+    env_file = Path(".env")
+    if env_file.is_file() and "COMPOSE_FILE" in _possible_names(env_file):
+        environment = _variables([env_file], environment)
+    return environment.get("COMPOSE_FILE", "")
 
 
 def default_files(environment: Mapping[str, str]) -> list[Path]:
     """Return the files that Compose would choose. They are passed to it, so that it reads no others."""
-    if names := environment.get("COMPOSE_FILE") or _read_env_file(Path(".env"), interpolate=True).get("COMPOSE_FILE"):
+    if names := _named_files(environment):
         files = [Path(name) for name in names.split(":")]
         if all(path.is_file() and path.resolve().is_relative_to(Path.cwd()) for path in files):
             return files

@@ -1,7 +1,8 @@
-"""Finds the files and variables that a project makes Compose read. `docker compose config` does not list them."""
+"""Finds the files and variables that a project makes Compose read, and checks the files before it does."""
 
 from __future__ import annotations
 
+import difflib
 import os
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -10,7 +11,12 @@ from typing import Any, ClassVar
 
 import yaml
 
+from omega.core import input_limits, limited_yaml, mask
 from rpiomega.errors import BadInput
+
+SECTIONS = ("services", "networks", "volumes", "configs", "secrets")
+_TOP_LEVEL_KEYS = (*SECTIONS, "include", "name", "version")
+LIMITS_HINT = "see `rpiomega help limits`"
 
 
 def needed(candidates: list[str], suffices: Callable[[list[str]], bool], kept: Sequence[str] = ()) -> list[str]:
@@ -25,7 +31,7 @@ def needed(candidates: list[str], suffices: Callable[[list[str]], bool], kept: S
     return of_first + needed(second, suffices, [*kept, *of_first])
 
 
-class _Loader(getattr(yaml, "CSafeLoader", yaml.SafeLoader)):  # type: ignore[misc]
+class _Loader(limited_yaml.ComposeLoader):
     """Reads the names in a Compose file as Compose does: `on` and `010` are text, and `!override` changes nothing."""
 
     yaml_implicit_resolvers: ClassVar = {first: yaml.SafeLoader.yaml_implicit_resolvers[first] for first in ("<", "")}
@@ -50,17 +56,22 @@ def referenced_files(files: Iterable[Path], folder: Path) -> list[Path]:
 
     Which directory a relative path starts from depends on how its file was included, so each candidate counts.
 
-    :raises BadInput: a file is not YAML, or includes something that cannot be checked here
+    :raises BadInput: as `read_references`; or the project exceeds a limit
     """
     names = set[tuple[str, bool]]()
+    services = set[str]()
     bases = {folder}
     read = set[Path]()
     pending = {*map(Path.absolute, files)}
     while True:
+        read |= pending
+        _require_at_most(input_limits.MAX_PROJECT_FILES, len(read), "Compose files", folder)
         for file in pending:
             bases.add(file.parent)
-            names.update(read_references(file))
-        read |= pending
+            for document in _documents(file):
+                names.update(_references(document, file))
+                services.update(_services(document))
+            _require_at_most(input_limits.MAX_SERVICES, len(services), "services", file)
         paths = {(base / name, is_yaml) for base in bases for name, is_yaml in names}
         paths |= {(Path(os.path.normpath(path)), is_yaml) for path, is_yaml in paths}
         directories = {Path(os.path.normpath(path)) for path, _ in paths if os.path.isdir(path)}
@@ -70,26 +81,75 @@ def referenced_files(files: Iterable[Path], folder: Path) -> list[Path]:
         bases |= directories
     found = {path for path, _ in paths} | {base / ".env" for base in bases - {folder}}
     existing = {path for path in found if os.path.lexists(path)}
+    for path in filter(os.path.isfile, existing):
+        if path.stat().st_size > input_limits.MAX_FILE_SIZE:
+            raise BadInput(input_limits.TOO_LARGE, LIMITS_HINT, subject=str(path))
     unresolved = {Path(name) for name, _ in names if re.search(r"^~|\$", name)}
     return sorted(existing | unresolved)
 
 
-def read_references(file: Path) -> Iterator[tuple[str, bool]]:
-    """Yield (path, whether it is a Compose file) for what a Compose file names itself. Raise BadInput."""
+def _require_at_most(limit: int, count: int, things: str, subject: Path) -> None:
+    if count > limit:
+        cause = f"the project has more than the limit of {limit} {things}"
+        raise BadInput(cause, "divide it into several projects", subject=str(subject))
+
+
+def read_file(path: Path) -> bytes:
+    """Return the content of a Compose file or an env file. Raise BadInput, also if it is too large."""
     try:
-        for document in yaml.load_all(file.read_bytes(), _Loader):
-            yield from _references(document, file)
-    except (OSError, yaml.YAMLError, ValueError) as error:  # its message may quote a secret
-        mark = getattr(error, "problem_mark", None)
-        line = mark.line + 1 if mark else 1
+        return input_limits.read(path)
+    except OSError as error:
+        hint = "check its path, size and permissions"
+        raise BadInput(f"cannot be read: {error.strerror}", hint, subject=str(path)) from None
+
+
+def read_references(file: Path) -> Iterator[tuple[str, bool]]:
+    """Yield (path, whether it is a Compose file) for what a Compose file names itself.
+
+    :raises BadInput: it is not YAML, exceeds a limit, has an unknown section, or includes what cannot be checked here
+    """
+    for document in _documents(file):
+        yield from _references(document, file)
+
+
+def _documents(file: Path) -> list[Any]:
+    try:
+        documents = list(yaml.load_all(read_file(file), _Loader))
+    except limited_yaml.LimitExceeded as error:
+        raise BadInput(f"line {_line(error)}: {error.problem}", LIMITS_HINT, subject=str(file)) from None
+    except (yaml.YAMLError, ValueError, KeyError, AttributeError) as error:  # its message may quote a secret
         hint = "check the indentation, colons and quotes there, and in the line before"
-        raise BadInput(f"invalid YAML at line {line}", hint, subject=str(file)) from None
+        raise BadInput(f"invalid YAML at line {_line(error)}", hint, subject=str(file)) from None
+    for document in documents:
+        if isinstance(document, dict):  # Compose rejects any other
+            _require_known_sections(document, file)
+    return documents
+
+
+def _line(error: Exception) -> int:
+    mark = getattr(error, "problem_mark", None)
+    return mark.line + 1 if mark else 1
+
+
+def _require_known_sections(document: dict[Any, Any], file: Path) -> None:
+    """Raise BadInput for a section that would not reach the node. Newer versions of Compose accept more of them."""
+    for key in map(str, document):
+        if key in _TOP_LEVEL_KEYS or key.startswith("x-"):
+            continue
+        hint = "remove it, or begin its name with x- to have it ignored"
+        if similar := difflib.get_close_matches(key.lower(), _TOP_LEVEL_KEYS, n=1, cutoff=0.75):
+            hint = f"did you mean `{similar[0]}`?"
+        raise BadInput(f"the top-level section `{mask.key(key)}` is not supported", hint, subject=str(file))
+
+
+def _services(document: Any) -> dict[str, Any]:
+    section = document.get("services") if isinstance(document, dict) else None
+    return section if isinstance(section, dict) else {}
 
 
 def _references(document: Any, file: Path) -> Iterator[tuple[str, bool]]:
     """Yield (path, whether it is a Compose file) for the keys that name a file or directory."""
-    sections = [section for section in _values([document], "services") if isinstance(section, dict)]
-    services = [entry for section in sections for entry in section.values()]
+    services = list(_services(document).values())
     includes = _values([document], "include")
     yaml_files = _texts(includes + _values(includes, "path") + _values(_values(services, "extends"), "file"))
     directories = _texts(_values(includes, "project_directory"))

@@ -75,6 +75,11 @@ def convert(project: Project) -> Stack:
     return stack
 
 
+def notes(project: Project, stack: Stack) -> list[str]:
+    """Return the notes for a deployment. Compose warns of each key that only Swarm honors, which a stack may use."""
+    return [note for note in project.notes if "Swarm" not in note] + stack.notes
+
+
 def _problems(project: Project, service: dict[str, Any]) -> list[str]:
     unsupported = without_extensions(service).keys() - SUPPORTED - IGNORED - HANDLED
     problems = [f"Swarm lacks `{key}`; remove it, {AS_APP}" for key in sorted(unsupported)]

@@ -9,6 +9,7 @@ from typing import Any
 
 import yaml
 
+from omega.core import limited_yaml
 from omega.site import file as site_file
 from rpiomega.site.errors import KeyPath, Problem
 
@@ -76,7 +77,7 @@ def with_values(text: str, values: Mapping[str, str]) -> str:
         for name in path[:-1]:
             section = section.setdefault(name, {})
         section[path[-1]] = value
-        text = _edited(text, yaml.compose(text, yaml.SafeLoader), path, value)
+        text = _edited(text, yaml.compose(text, limited_yaml.Loader), path, value)
         if Document(text).data != desired:
             text = yaml.safe_dump(desired, sort_keys=False)
     return text
@@ -144,7 +145,7 @@ class Document:
         if self.data is None:
             self.problem = Problem((), "empty", "the file is empty", "generate it with `rpiomega init --force`")
             return
-        root = yaml.compose(text, yaml.SafeLoader)
+        root = yaml.compose(text, limited_yaml.Loader)
         assert root  # the file is not empty
         self._index(root, ())
 

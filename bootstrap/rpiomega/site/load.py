@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import difflib
+import functools
 from collections.abc import Iterable
 from dataclasses import replace
 from pathlib import Path
@@ -10,7 +11,7 @@ from typing import Any
 
 from pydantic import ValidationError
 
-from omega.core import formats, mask
+from omega.core import formats, input_limits, mask
 from omega.network.wireguard import tunnel_address
 from rpiomega.site import checks
 from rpiomega.site.describe import describe
@@ -19,6 +20,7 @@ from rpiomega.site.errors import KeyPath, Problem, SiteError
 from rpiomega.site.schema import Site
 from rpiomega.site.values import LOCATION_MARKERS
 
+MAX_PROBLEMS = 200  # that are reported
 # Pydantic's error type -> the expected type
 _EXPECTED = {
     "string_type": "a string",
@@ -38,12 +40,12 @@ def load(path: Path, files: bool = True) -> Site:
     :raises NewerFormat: it is for a later release
     """
     try:
-        text = path.read_bytes().decode("utf-8")
+        text = input_limits.read(path).decode("utf-8")
     except FileNotFoundError:
         hint = "create it with `rpiomega init`, run `rpiomega site add` in a moved folder, or see `rpiomega site ls`"
         raise SiteError(path, [Problem((), "no_site_file", "no such site file", hint)]) from None
     except OSError as error:
-        hint = "check its permissions, or select another site with --site"
+        hint = "check the file and its permissions, or select another site with --site"
         raise SiteError(path, [Problem((), "unreadable", f"cannot be read: {error.strerror}", hint)]) from None
     except UnicodeDecodeError as error:
         line = error.object.count(b"\n", 0, error.start) + 1
@@ -62,7 +64,7 @@ def parse(text: str, path: Path, files: bool = True) -> Site:
     if site and not problems:
         problems += [_under_top(problem) for problem in checks.problems(site, path.parent if files else None)]
     if problems or site is None:
-        raise SiteError(path, [_with_line(problem, document) for problem in problems])
+        raise SiteError(path, [_with_line(problem, document) for problem in problems[:MAX_PROBLEMS]])
     return _with_tunnel_addresses(site).with_instances({})
 
 
@@ -87,6 +89,10 @@ def unknown_node(site: Site, names: Iterable[str]) -> str:
 def _validate(data: object, unquoted: dict[KeyPath, str]) -> tuple[Site | None, list[Problem]]:
     if not isinstance(data, dict) or TOP not in data:
         return None, [Problem((), "missing", f"the top-level key `{TOP}` is missing", _top_level_hint(data))]
+    nodes = data[TOP].get("nodes") if isinstance(data[TOP], dict) else None
+    if isinstance(nodes, dict) and len(nodes) > input_limits.MAX_NODES:
+        cause = f"more than the limit of {input_limits.MAX_NODES} nodes"
+        return None, [Problem((TOP, "nodes"), "range", cause, "divide them among several sites")]
     hint = f"put all settings under `{TOP}`"
     problems = [Problem((str(key),), "unknown_key", "unknown top-level key", hint) for key in data if key != TOP]
     body, name_problems = _with_node_names(data[TOP])
@@ -95,7 +101,8 @@ def _validate(data: object, unquoted: dict[KeyPath, str]) -> tuple[Site | None, 
         return Site.model_validate(body), problems
     except ValidationError as error:
         details = _merge_union_errors([{**detail} for detail in error.errors(include_url=False)])
-        problems += [_under_top(_translate(detail, unquoted.get((TOP, *detail["loc"])))) for detail in details]
+        reported = details[:MAX_PROBLEMS]
+        problems += [_under_top(_translate(detail, unquoted.get((TOP, *detail["loc"])))) for detail in reported]
         return None, problems
 
 
@@ -211,9 +218,15 @@ def _suggestion(word: str, known: list[str]) -> str:
     return f"did you mean `{close[0]}`?" if close else f"allowed: {', '.join(known)}"
 
 
+@functools.cache
+def site_spec() -> dict[str, Any]:
+    """Return the spec (see `describe`) of the whole site."""
+    return describe(Site)
+
+
 def _spec_at(path: KeyPath) -> dict[str, Any]:
     """Return the spec (see `describe`) of a key path, or {} if the schema has no such key."""
-    spec = describe(Site)
+    spec = site_spec()
     for part in path:
         spec = spec.get("items") or spec.get("keys", {}).get(part, {})
     return spec["items"] if spec.get("or_single") else spec

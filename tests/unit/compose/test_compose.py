@@ -268,3 +268,46 @@ def test_a_secret_from_a_variable_has_the_value_that_compose_gives_it(project):
     loaded = project("secrets: [a, b]", top, {".env": "A='${N}🏠'\nB=$$x$N"})
     assert list(app.convert(loaded).sources.values()) == ["${N}🏠".encode(), b"$x2"]
     assert loaded.shell_variables == ["N"]
+
+
+@pytest.mark.parametrize(
+    ("line", "value"),
+    [
+        ("A=a$$b", "a$b"),
+        ("A='${N}'", "${N}"),
+        ("export A=x$N", "x2"),
+        ("A: yaml", "yaml"),
+        ("\ufeffA=1\r\n", "1"),
+        ("N=3\nA=$N", "2"),
+    ],
+)
+def test_a_variable_has_the_value_that_compose_gives_it(project, line, value):
+    loaded = project("command: [$A]", files={".env": line})
+    assert loaded.services["web"]["command"] == [loaded.variables["A"]] == [value]
+
+
+def test_compose_reads_the_names_of_the_files_from_the_env_file(project):
+    files = {".env": "KIND=other\nCOMPOSE_FILE=$KIND.yaml", "other.yaml": "services: {other: {image: a}}"}
+    assert list(project(files=files).services) == ["other"]
+
+
+@pytest.mark.parametrize("section", ["jobs", "models"])
+@pytest.mark.parametrize("is_included", [False, True])
+def test_an_unknown_section_is_refused(project, section, is_included):
+    text = f"{section}: {{nightly: {{model: a}}}}"
+    with pytest.raises(BadInput, match=f"section `{section}`"):
+        project(top="include: [more.yaml]" if is_included else text, files={"more.yaml": text})
+
+
+def test_an_anchor_may_be_defined_again_and_a_tab_may_follow_a_key(project):
+    top = "  a: {image: &i one, hostname: *i}\n  b: {image: &i two, hostname: *i}\nx-own:\tvalue\t\nversion: '3'"
+    services = project(top=top).services
+    assert (services["a"]["hostname"], services["b"]["hostname"]) == ("one", "two")
+
+
+def test_a_stack_gets_no_note_that_its_keys_need_swarm(project):
+    loaded = project("deploy: {mode: global}, command: [$UNSET]")
+    # Compose 5.6 adds these.
+    loaded.notes.append("deploy.mode is only honored in Swarm mode")
+    loaded.notes.append("deploy.labels are only applied to Swarm services")
+    assert ["UNSET" in note for note in stack.notes(loaded, stack.convert(loaded))] == [True]

@@ -17,7 +17,7 @@ from typing import Any
 import yaml
 
 from omega.apps.naming import SUPERVISOR_LABEL
-from omega.core import remote_placement, routes
+from omega.core import limited_yaml, remote_placement, routes
 from omega.core.dockerd import STACK_NAME
 from omega.core.routes import EXTENSION, HTTP, HTTPS, NETWORK
 from omega.site import nodes as site_nodes
@@ -145,7 +145,7 @@ def read_extensions(stack: str, paths: Iterable[str]) -> dict[str, Any]:
         if EXTENSION.encode() not in content:
             continue
         try:
-            services = yaml.safe_load(content).get("services") or {}
+            services = yaml.load(content, limited_yaml.ComposeLoader).get("services") or {}
         except yaml.YAMLError:  # the message may quote a secret
             cause = f"stack {stack}: cannot read {EXTENSION}"
             raise SwarmError("refused", cause, "check the compose files with `yamllint`") from None

@@ -1,0 +1,86 @@
+"""Files beyond the limits are refused, by the workstation and by the master, with a message that names the limit."""
+
+from pathlib import Path
+
+import pytest
+import yaml
+
+from omega.core import input_limits, limited_yaml
+from omega.core.input_limits import MAX_DEPTH, MAX_FILE_SIZE, MAX_NODES, MAX_PROJECT_FILES, MAX_SERVICES, MAX_VALUES
+from omega.site import file as site_file
+from rpiomega.apps import compose
+from rpiomega.errors import BadInput
+from rpiomega.site import SiteError, load
+
+SERVICE = "services: {web: {image: a}}\n"
+
+
+def chain(first, template, length):
+    """Return top-level keys of which each refers to the one before; `@` in the template is that alias."""
+    lines = [f"x-{n}: &a{n} {template.replace('@', f'*a{n - 1} ')}" for n in range(1, length)]
+    return "\n".join([f"x-0: &a0 {first}", *lines])
+
+
+BEYOND = {
+    "size": "#" * (MAX_FILE_SIZE + 1),
+    "flow nesting": "x-a: " + "[" * 10_000 + "]" * 10_000,
+    "block nesting": "x-a:\n" + "- " * 10_000 + "a",
+    "nesting by aliases": chain("a", "[@]", 2000),
+    "multiplying aliases": chain("a", "[@, @, @]", 30),
+    "multiplying merges": chain("{a: 1}", "{<<: [@, @, @]}", 20),
+    "a long text in many aliases": chain("a" * 500_000, f"[{'@, ' * 1000}]", 2),
+}
+
+
+@pytest.mark.parametrize("case", BEYOND)
+def test_a_site_file_beyond_a_limit_is_refused_on_both_sides(tmp_path, case):
+    (tmp_path / site_file.NAME).write_text(f"rpiomega: {{}}\n{BEYOND[case]}")
+    with pytest.raises(SiteError, match="the limit of"):
+        load(tmp_path / site_file.NAME)
+    with pytest.raises(ValueError, match="the limit of"):
+        site_file.read(str(tmp_path))
+
+
+def test_a_site_with_too_many_nodes_is_refused(tmp_path):
+    nodes = {f"pi{number}": {} for number in range(MAX_NODES + 1)}
+    (tmp_path / site_file.NAME).write_text(yaml.safe_dump({"rpiomega": {"nodes": nodes}}))
+    with pytest.raises(SiteError, match=f"the limit of {MAX_NODES} nodes"):
+        load(tmp_path / site_file.NAME)
+
+
+PROJECTS = {name: {"compose.yaml": SERVICE + text} for name, text in BEYOND.items()} | {
+    "included": {"compose.yaml": "include: [a.yaml]", "a.yaml": BEYOND["multiplying aliases"]},
+    ".env": {"compose.yaml": SERVICE, ".env": BEYOND["size"]},
+    "env_file": {"compose.yaml": "services: {web: {image: a, env_file: a.env}}", "a.env": BEYOND["size"]},
+    "services": {"compose.yaml": yaml.safe_dump({"services": {f"s{n}": {} for n in range(MAX_SERVICES + 1)}})},
+    "files": {
+        "compose.yaml": yaml.safe_dump({"include": [f"{n}.yaml" for n in range(MAX_PROJECT_FILES)]}),
+        **{f"{n}.yaml": SERVICE for n in range(MAX_PROJECT_FILES)},
+    },
+}
+
+
+@pytest.mark.parametrize("case", PROJECTS)
+def test_a_project_beyond_a_limit_is_refused_before_compose_reads_it(tmp_path, monkeypatch, case):
+    monkeypatch.setattr(compose, "_program", lambda: ["false"])
+    for name, text in PROJECTS[case].items():
+        (tmp_path / name).write_text(text)
+    with pytest.raises(BadInput, match="the limit of"):
+        compose.load([tmp_path / "compose.yaml"], environment={})
+
+
+@pytest.mark.parametrize("loader", [limited_yaml.Loader, limited_yaml.ComposeLoader])
+def test_the_limits_themselves_are_accepted(loader):
+    assert yaml.load("[" * MAX_DEPTH + "]" * MAX_DEPTH, loader)
+    rows = MAX_VALUES // 100 - 1
+    table = yaml.load(f"[&row [{'a, ' * 99}], {'*row , ' * (rows - 1)}{'a, ' * 99}]", loader)
+    assert len(table) == rows + 99
+    with pytest.raises(limited_yaml.LimitExceeded, match="recursive"):
+        yaml.load("&a [*a]", loader)
+
+
+def test_the_reference_has_each_limit():
+    page = (Path(__file__).parents[3] / "docs/reference/limits.md").read_text()
+    for name, limit in vars(input_limits).items():
+        if name.startswith("MAX_"):
+            assert (f" {limit >> 20} MiB" if name.endswith("SIZE") else f" {limit} ") in page, name
