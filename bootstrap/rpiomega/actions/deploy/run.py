@@ -318,7 +318,7 @@ class StackDeployment:
     def run(self) -> None:
         """Deploy the stack, and print the result."""
         cluster = self.cluster
-        for note in self.project.notes + self.converted.notes:
+        for note in stack.notes(self.project, self.converted):
             cluster.say(f"note: {note}")
         record = self._with_images()
         if self.previous:
