@@ -59,6 +59,7 @@ class Album:
     def fill(self):
         for number in range(30):
             write(self.path / f"2026/{number}.jpg")
+            write(self.path / f"2026/{number}.jpg.xmp")
 
 
 def restore(node, version, saved):
@@ -135,6 +136,16 @@ def test_a_restore_adds_what_a_library_lacks_and_replaces_nothing(node, spelling
     restore(node, version, [album.path / name for name in saved])
     found = {os.path.relpath(path, album.path): Path(path).read_text() for path, _ in Tree(str(album.path)).files()}
     assert found == dict.fromkeys(saved, "saved") | dict.fromkeys(remaining, "present")
+
+
+@pytest.mark.parametrize("is_in_the_folder", [False, True])
+def test_a_restore_also_completes_a_path_that_is_no_longer_own_data(node, is_in_the_folder):
+    path = (node.folder if is_in_the_folder else node.root) / "state"
+    activate(version_of("new", [path], service={"labels": {LABEL: "disposable"}}))
+    write(path / "marker", "present")
+    earlier = version_of("old", [] if is_in_the_folder else [path])
+    assert restore(node, earlier, [path / "marker", path / "lost"]) == 1
+    assert ((path / "marker").read_text(), (path / "lost").read_text()) == ("present", "saved")
 
 
 def test_a_restore_also_completes_a_share_in_the_apps_own_data(node, monkeypatch):

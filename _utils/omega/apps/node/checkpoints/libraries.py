@@ -33,9 +33,13 @@ _LIBRARY_NAME = re.compile(
 )
 _STATE_NAME = re.compile(r"(app|meta)?data|cache|config|database|db|storage", re.IGNORECASE)
 _MEDIA_FILE = re.compile(
-    r".*\.(arw|avi|cb[rz]|cr[23]|dng|epub|flac|heic|jpe?g|m4[abv]|mkv|mov|mp[34]|nef|ogg|opus|pdf|png|webm)",
+    r".*\.(arw|avif|cr[23]|dng|gif|hei[cf]|jpe?g|nef|orf|png|raf|rw2|tiff?|webp"  # pictures
+    r"|aac|avi|flac|m2ts|m4[abv]|mkv|mov|mp[34g]|mts|ogg|opus|wav|webm|wm[av]"  # films and music
+    r"|azw3|cb[rz]|docx?|epub|mobi|od[pst]|pdf|pptx?|xlsx?)",  # books and documents
     re.IGNORECASE,
 )
+# There may be one for each picture or film, so they count neither way.
+_SIDECAR_FILE = re.compile(r".*\.(aae|lrc|nfo|srt|xmp|(heic|jpe?g|mov|mp4|png)\.([^.]+\.)?json)", re.IGNORECASE)
 # SQLite and its like, with their journals; not the thumbnails of Windows.
 _DATABASE_FILE = re.compile(r"((?![Tt]humbs\.db).*\.(?:db|sqlite3?|rdb|mdb))(-journal|-shm|-wal)?")
 # In the directory of PostgreSQL, MariaDB, MongoDB, and LevelDB or RocksDB.
@@ -51,7 +55,7 @@ def suggest(version: AppVersion, paths: list[str]) -> dict[str, bool]:
 
 def find_unnamed(*versions: AppVersion) -> set[str]:
     """Return the paths of an app's writable mounts that look like libraries now, unless the owner has decided."""
-    found = set()
+    found: set[str] = set()
     decided = {scope.folder_of(versions[0].name), naming.folder_of(versions[0].name)}
     for version in versions:
         decided |= {path for path, use in version.uses.items() if use in (OWN, LIBRARY)}
@@ -109,6 +113,7 @@ def _seems_library(version: AppVersion, path: str, others: list[Claim]) -> bool:
 
 def _is_mostly_media(names: list[str]) -> bool:
     """A few logos beside an app's settings must not keep those out of its checkpoints."""
+    names = [name for name in names if not _SIDECAR_FILE.fullmatch(name)]
     media = list(filter(_MEDIA_FILE.fullmatch, names))
     has_settings = any(not _MEDIA_FILE.fullmatch(name) and not name.endswith(".db") for name in names)
     if has_settings and len(media) < MIN_MEDIA_FILES:
@@ -160,7 +165,7 @@ def _is_database_name(name: str) -> bool:
 
 def _sample(tree: Tree) -> list[str]:
     """Return the names of some files, from the top down."""
-    names = []
+    names: list[str] = []
     pending = collections.deque([tree.path])
     for _ in range(SAMPLE_SIZE):
         if not pending or len(names) >= SAMPLE_SIZE:

@@ -106,13 +106,16 @@ def for_replacement(old: AppVersion, new: AppVersion, available: Sequence[Tree],
 
 
 def with_additions(proposal: Proposal, new: AppVersion, available: Sequence[Tree]) -> Proposal:
-    """Return a result of `for_replacement` with the libraries that the earlier data has, and does not fill anyway."""
+    """Return a result of `for_replacement` with the paths of `new` that it does not replace, such as its libraries."""
     after = of(new)
+    reached = [*after.own, *after.libraries, *after.inner_libraries]
+    roots = {tree.path for tree in reached} | {path for tree in proposal.trees for path in tree.excluded_paths}
+    roots = {path for path in roots if not covered(path, proposal.trees)}
+    replaced = [tree.path for tree in proposal.trees]
+    unreplaced = [Tree(path).without([*roots, *replaced]) for path in roots]
     left = dict(proposal.left)
     libraries = []
-    for tree in common([*after.libraries, *after.inner_libraries], available):
-        if covered(tree.path, proposal.trees):
-            continue
+    for tree in common(common(unreplaced, reached), available):
         if runtime.absent_disk(tree.path, ""):
             left[tree.path] = "its disk is not mounted"
         elif os.path.exists(tree.path) and not os.access(tree.path, os.W_OK):
