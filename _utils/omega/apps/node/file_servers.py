@@ -14,7 +14,7 @@ TIMEOUT = 30  # seconds
 
 def shares() -> dict[str, str]:
     """Return {shared directory: its server}. Raise Failure if an installed server does not say."""
-    found = {}
+    found: dict[str, str] = {}
     if shutil.which("smbd"):
         found |= dict.fromkeys(_samba_shares(), "Samba")
     if shutil.which("exportfs"):
