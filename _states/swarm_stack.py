@@ -75,7 +75,7 @@ def stack(
         site = salt_pillar.site(__pillar__)
         peers = data_labels.Peers(__opts__, __salt__)
         record = salt_pillar.stack_records(__pillar__).get(name)
-        if compose is None and record:
+        if compose is None and record is not None:
             return deployed.deployment_of(engine, store, name, deployed.parse(name, record), peers, site)
         _refuse_deployed(name)
         return stack_run.StackDeployment(engine, store, name, compose, _fetch, peers, site=site, **options)

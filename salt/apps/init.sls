@@ -8,6 +8,7 @@ include:
   - packages.dpkg
   - apps.addresses
   - apps.autostart
+  - apps.first_release
   - apps.haproxy
   - apps.image
   - apps.requirements
@@ -103,7 +104,6 @@ apps.target:
     - enable: True
     - require:
       - rpiomega_library: rpiomega.library
-      - file: apps.target
       - file: apps.addresses
       - file: apps.autostart.enabled
       - file: apps.boot-event
@@ -114,6 +114,9 @@ apps.target:
       - file: apps.releases
       - file: apps.sealed
       - file: apps.update-check
+    {#- A running target stops when it is bound to a new unit. #}
+    - watch:
+      - file: apps.target
 
 apps.addresses.restart:
   cmd.run:

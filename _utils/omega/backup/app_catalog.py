@@ -45,7 +45,7 @@ class AppCatalog:
             self._targets[name] = current | repositories.all_repositories(folder, program, "retired", name)
         self._secrets = secrets
         self._nodes = GenerationRecord.load(os.path.join(secrets, "backup")).nodes
-        self._records = record_store.read_apps(secrets)
+        self._records = record_store.read_all(secrets)
         self._listed: dict[str, list[dict[str, Any]]] = {}
 
     def repository(self, name: str, target: str) -> Repository:
@@ -56,9 +56,10 @@ class AppCatalog:
 
     def version(self, app: str) -> AppVersion:
         """Return the current version of an app."""
-        if app not in self._records:
+        record = self._record(app)
+        if not record:
             raise BadInput(f"the master has no record of {app}", "deploy it on any node, then restore it")
-        return self._records[app].version
+        return record.version
 
     def earlier_versions(self, app: str) -> dict[str, AppVersion]:
         """Return the versions in an app's history by their IDs."""
@@ -68,8 +69,8 @@ class AppCatalog:
 
     def volumes(self, app: str) -> list[str]:
         """Return `AppVersion.backed_up_volumes`; of an app that was removed, only its folder."""
-        if app in self._records:
-            return self._records[app].version.backed_up_volumes()
+        if record := self._record(app):
+            return record.version.backed_up_volumes()
         return [naming.folder_of(app)]
 
     def backups(self, app: str, source: str = "") -> list[AppBackup]:
@@ -107,17 +108,22 @@ class AppCatalog:
     def moved_volumes(self) -> dict[str, set[str]]:
         """Return {node: the volumes of the apps that have left it, and have a complete backup from a later node}."""
         moved: dict[str, set[str]] = {}
-        for app in self._records:
+        for app in filter(self._record, self._records):
             backups = self.backups(app)
             for backup in backups:
                 if backup.node != backups[-1].node and not backups[-1].missing:
                     moved.setdefault(backup.node, set()).update(self.volumes(app))
         return moved
 
+    def _record(self, app: str) -> record_store.AppRecord | None:
+        """A damaged record must not keep the other apps from their backups."""
+        record = record_store.parse(self._records[app], app) if app in self._records else None
+        return record if isinstance(record, record_store.AppRecord) else None
+
     def _assignments(self, app: str) -> list[Assignment]:
         recorded = placement_history.read(record_store.placement_history_path(self._secrets, app))
-        if not recorded and app in self._records:
-            return [Assignment(self._records[app].home)]
+        if not recorded and (record := self._record(app)):
+            return [Assignment(record.home)]
         return recorded
 
     def _snapshots(self, node: str) -> list[dict[str, Any]]:

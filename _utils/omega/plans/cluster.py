@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Collection, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from omega.apps.node import control, crashes, placement
@@ -193,12 +193,13 @@ class Cluster:
     # -- the master's records ------------------------------------------------------------------------------
 
     def read_records(self) -> dict[str, DeploymentRecord]:
-        """Return the records of all apps and stacks, without damaged ones."""
+        """Return the records of all apps and stacks. Raise as `record_store.parse`."""
         return record_store.parse_all(self.query(self.site.master, record_store.read_all, layout.SECRETS))
 
     def read_record(self, name: str) -> DeploymentRecord | None:
-        """Return the record of an app or stack; None if it is absent or damaged."""
-        return self.read_records().get(name)
+        """Return the record of an app or stack; None if there is none. The other records may be damaged."""
+        text = self.query(self.site.master, record_store.read_all, layout.SECRETS).get(name)
+        return None if text is None else record_store.parse(text, name)
 
     def read_app_records(self) -> dict[str, AppRecord]:
         """Return `read_records` without those of stacks."""
@@ -225,7 +226,8 @@ class Cluster:
         return self.query(self.site.master, history.read, layout.SECRETS, app)
 
     def add_to_history(self, app: str, entry: history.HistoryEntry, current: str) -> None:
-        """Call `history.append`."""
+        """Call `history.append`, with the user of this command as the author."""
+        entry = replace(entry, author=history.author())
         self.call(self.site.master, history.append, layout.SECRETS, app, entry, current)
 
     # -- Swarm services, through a manager's transaction ---------------------------------------------------

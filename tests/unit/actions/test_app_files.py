@@ -70,7 +70,6 @@ def test_a_record_is_private_and_its_history_outlives_it(tmp_path, monkeypatch):
     stack = record_store.StackRecord(0, 0, compose={"services": {}})
     record_store.save(secrets, APP, record.to_text())
     record_store.save(secrets, "stack", stack.to_text())
-    record_store.write(secrets, "damaged", "{")
     assert record_store.parse_all(record_store.read_all(secrets)) == {APP: record, "stack": stack}
     assert not [path for path in tmp_path.rglob("*") if path.stat().st_mode & 0o077]
 
@@ -81,7 +80,7 @@ def test_a_record_is_private_and_its_history_outlives_it(tmp_path, monkeypatch):
     record_store.delete_history(secrets, APP)
     assert not (tmp_path / "a.p").exists()
     assert not earlier.exists()
-    assert list(record_store.read_all(secrets)) == ["damaged", "stack"]
+    assert list(record_store.read_all(secrets)) == ["stack"]
 
 
 def test_the_history_keeps_the_versions_that_were_deployed_last(tmp_path, monkeypatch):

@@ -153,12 +153,14 @@ class PendingSetup(Stored):
 
     def write(self):
         token = pending.DnsToken("duckdns", {"DUCKDNS_TOKEN": "sample"})
-        pending.write(Path("site.sls"), pending.PendingSetup(pending.DiskChoice("pi2", "", "Sample", 10**12), token))
+        disk = pending.DiskChoice("pi2", "", "Sample", 10**12)
+        pending.write(Path("site.sls"), pending.PendingSetup(disk, token, "https://ntfy.example.org/sample"))
 
     def check(self):
         setup = pending.read(Path("site.sls"))
         assert (setup.disk.node, setup.disk.model, setup.disk.size) == ("pi2", "Sample", 10**12)
         assert (setup.token.provider, setup.token.credentials) == ("duckdns", {"DUCKDNS_TOKEN": "sample"})
+        assert setup.alert_url in ("", "https://ntfy.example.org/sample")
 
 
 class RecoveryKit(Stored):
@@ -233,7 +235,7 @@ class AppRecord(Stored):
         record_store.save(SECRETS, "blog", record.to_text())
 
     def check(self):
-        record = record_store.read_apps(SECRETS)["blog"]
+        record = record_store.parse(self.text)
         check_version(record.version)
         assert (record.node, record.auto_update, list(record.permissions)) == ("pi2", True, ["public:blog"])
         assert (record.private_values, record.routes.entries) == (["sample"], [{"host": "blog.local"}])

@@ -3,6 +3,7 @@
 CONTRIBUTING.md, "Change a stored format", says what to do if a test here fails.
 """
 
+import hashlib
 import io
 import json
 import os
@@ -22,6 +23,7 @@ from omega.core.errors import Failure
 from omega.replication.daemon import Daemon
 from omega.replication.protocol import Timing
 from omega.site import file as site_file
+from rpiomega import __version__
 from rpiomega.site import Site
 from rpiomega.site.describe import describe
 
@@ -125,6 +127,16 @@ def keys_of(spec, prefix):
 
 def test_no_released_key_of_the_site_file_is_gone():
     assert set((SAMPLES / "site-keys.txt").read_text().split()) <= set(keys_of(describe(Site), ""))
+
+
+def test_what_is_stored_changes_only_with_the_version_number():
+    """Commands tell releases apart only by that number. A line of versions.txt is never edited."""
+    shapes = {example.name: [shape_of(path) for path in sorted(samples_of(example))] for example in EXAMPLES}
+    stored = [shapes, {name: kind.version for name, kind in FORMATS.items()}, sorted(keys_of(describe(Site), ""))]
+    digest = hashlib.sha256(json.dumps(stored, sort_keys=True, default=repr).encode()).hexdigest()[:16]
+    lines = [line.split() for line in (SAMPLES / "versions.txt").read_text().splitlines()]
+    hint = f"increase __version__, and append `VERSION {digest}` to samples/versions.txt"
+    assert [known for version, known in lines if version == __version__] == [digest], hint
 
 
 def test_earlier_versions_are_converted_step_by_step():

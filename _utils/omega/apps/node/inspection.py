@@ -24,7 +24,7 @@ def states() -> dict[str, AppState]:
         try:
             if version := _version_of(app):
                 found[name] = state(app, version)
-        except formats.NewerFormat as error:
+        except (formats.NewerFormat, journal.DamagedJournal) as error:
             found[name] = AppState(problem=error.message, hint=error.hint)
     return found
 

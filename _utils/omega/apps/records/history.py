@@ -6,6 +6,8 @@ An entry names its version by ID; `record_store` keeps the record of that versio
 
 from __future__ import annotations
 
+import os
+import socket
 from collections.abc import Collection
 from dataclasses import asdict, dataclass, replace
 
@@ -35,6 +37,7 @@ class HistoryEntry:
     :param version: `AppVersion.id`
     :param images: {service: its image, with the digest}
     :param releases: {service: its image for people, such as "nginx 1.25.4"}
+    :param author: USER@HOST of the command; "" if that is not known
     """
 
     number: int
@@ -44,16 +47,25 @@ class HistoryEntry:
     version: str
     images: dict[str, str]
     releases: dict[str, str]
+    author: str = ""
+
+
+def author() -> str:
+    """Return `HistoryEntry.author` for this process."""
+    user = os.environ.get("SUDO_USER") or os.environ.get("USER") or f"uid{os.getuid()}"
+    return f"{user}@{socket.gethostname()}"
 
 
 def read(secrets: str, app: str) -> list[HistoryEntry]:
-    """Return an app's entries in the secrets folder, the oldest first; none if the file is damaged."""
-    path = _path(secrets, app)
-    try:
-        entries = formats.APP_HISTORY.loads(files.read(path) or "[]", path)
-        return list(schema.decode(list[HistoryEntry], entries, "history"))
-    except ValueError:
+    """Return an app's entries in the secrets folder, the oldest first. Raise `record_store.DamagedRecord`."""
+    path = path_of(secrets, app)
+    text = files.read(path)
+    if text is None:
         return []
+    try:
+        return list(schema.decode(list[HistoryEntry], formats.APP_HISTORY.loads(text, path), "history"))
+    except ValueError:
+        raise record_store.DamagedRecord(path) from None
 
 
 def append(secrets: str, app: str, entry: HistoryEntry, current: str) -> None:
@@ -61,7 +73,7 @@ def append(secrets: str, app: str, entry: HistoryEntry, current: str) -> None:
     entries = with_entry(read(secrets, app), entry, current)
     try:
         record_store.create_history(secrets, app)
-        files.write(_path(secrets, app), formats.APP_HISTORY.dumps(entries, default=asdict), 0o600, secrets)
+        files.write(path_of(secrets, app), formats.APP_HISTORY.dumps(entries, default=asdict), 0o600, secrets)
     except OSError as error:
         raise Failure(f"cannot write the history of {app}: {error}", "see `df -h` on the master") from None
 
@@ -86,11 +98,17 @@ def settled(entries: list[HistoryEntry], current: str) -> list[HistoryEntry]:
     return entries
 
 
+def release_at(entries: list[HistoryEntry], moment: float) -> float:
+    """Return the `time` of the last entry that had begun at a Unix time; 0 if there is none."""
+    return max((entry.time for entry in entries if entry.time <= moment), default=0.0)
+
+
 def failure_of(entries: list[HistoryEntry], images: Collection[str]) -> HistoryEntry | None:
     """Return the last attempt with exactly these images, if it has failed."""
     attempts = [entry for entry in entries if set(entry.images.values()) == set(images)]
     return attempts[-1] if attempts and attempts[-1].outcome == FAILED else None
 
 
-def _path(secrets: str, app: str) -> str:
+def path_of(secrets: str, app: str) -> str:
+    """Return the file of an app's entries."""
     return record_store.history_path(secrets, app, "index.json")

@@ -7,6 +7,7 @@ has no secrets, and outlives `rm --volumes`, as the backups do.
 
 from __future__ import annotations
 
+import os
 import time
 from dataclasses import asdict, dataclass
 
@@ -14,6 +15,7 @@ from omega.core import files, formats, schema
 from omega.core.errors import Failure
 
 MANAGERS = "*"  # the node of a replicated app, which fails over without the master
+FIRST_SUFFIX = ".stays"  # of the first release's file, which counts until the app moves again
 
 
 @dataclass(frozen=True)
@@ -53,8 +55,13 @@ def read(path: str) -> list[Assignment]:
 
     Raise Failure if it is damaged.
     """
+    if not os.path.exists(path):
+        path = path.removesuffix(".placements") + FIRST_SUFFIX
+    text = files.read(path)
+    if text is None:
+        return []
     try:
-        assignments = formats.PLACEMENT_HISTORY.loads(files.read(path) or "[]", path)
+        assignments = formats.PLACEMENT_HISTORY.loads(text, path)
         return list(schema.decode(list[Assignment], assignments, "assignments"))
     except ValueError:
         hint = "delete it; `rpiomega restore app --from NODE` still finds a former node's backups"

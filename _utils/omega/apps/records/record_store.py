@@ -13,6 +13,7 @@ from typing import Any, Optional, Union
 from omega.apps.records import placement_history
 from omega.apps.version import AppVersion, WebPort
 from omega.core import files, formats, layout, schema
+from omega.core.errors import Refused
 
 FOLDER = "stacks"  # in the master's secrets folder
 # A stack's name prefixes its service names, which are DNS names.
@@ -27,6 +28,13 @@ PILLAR_CACHE = "/var/cache/salt/master/pillar"
 FAILURE_LOG = "/run/rpiomega/app-failure.log"  # written by omega.master.cluster
 HISTORY_LENGTH = 50  # earlier records of an app, for `rpiomega rollback` and `restore app`
 _VERSION_ID = re.compile("[0-9a-f]{1,64}")
+
+
+class DamagedRecord(Refused):
+    """A file of the master is unreadable. Like `formats.NewerFormat`, it is deliberately no ValueError."""
+
+    def __init__(self, file: str, hint: str = "`rpiomega status` shows how to repair it") -> None:
+        super().__init__("damaged_record", f"on the master, {file} is damaged", hint)
 
 
 @dataclass(frozen=True)
@@ -126,10 +134,14 @@ DeploymentRecord = Union[AppRecord, StackRecord]
 
 
 def parse(text: str, name: str = "NAME") -> DeploymentRecord:
-    """Return the record of `CommonRecord.to_text`. Raise ValueError if it is damaged, or NewerFormat with its name."""
-    fields = formats.DEPLOYMENT.loads(text, f"on the master, {path(layout.SECRETS, name)}")
-    is_app = isinstance(fields, dict) and "version" in fields
-    record: DeploymentRecord = schema.decode(AppRecord if is_app else StackRecord, fields, "record")
+    """Return the record of `CommonRecord.to_text`. Raise DamagedRecord or NewerFormat, with its name."""
+    file = path(layout.SECRETS, name)
+    try:
+        fields = formats.DEPLOYMENT.loads(text, f"on the master, {file}")
+        is_app = isinstance(fields, dict) and "version" in fields
+        record: DeploymentRecord = schema.decode(AppRecord if is_app else StackRecord, fields, "record")
+    except ValueError:
+        raise DamagedRecord(file) from None
     return record
 
 
@@ -144,36 +156,44 @@ def placement_history_path(secrets: str, name: str) -> str:
 
 
 def read_all(secrets: str) -> dict[str, str]:
-    """Return {stack: record as text} for all records in the secrets folder."""
+    """Return {stack: record as text} for all records in the secrets folder. A damaged one may be empty."""
     records = {}
     with contextlib.suppress(FileNotFoundError):
         for file in sorted(os.listdir(os.path.join(secrets, FOLDER))):
             name, suffix = os.path.splitext(file)
-            if suffix == ".json" and NAME.fullmatch(name) and (text := files.read(path(secrets, name))):
-                records[name] = text
+            if suffix == ".json" and NAME.fullmatch(name) and (text := files.read(path(secrets, name))) is not None:
+                records[name] = text if text.isascii() else ""  # as `to_text` is; Salt could not send other bytes
     return records
 
 
 def parse_all(texts: dict[str, str]) -> dict[str, DeploymentRecord]:
-    """Return the records of {name: text}, without damaged ones, which the state `swarm.stack` reports.
+    """Return the records of {name: text}. Raise as `parse`: an unreadable app must not count as absent."""
+    return {name: parse(text, name) for name, text in texts.items()}
 
-    :raises NewerFormat: an app must not count as absent because a later release has deployed it
-    """
+
+def intact_apps(texts: dict[str, str]) -> dict[str, AppRecord]:
+    """Return the apps' records without the damaged ones. Only for callers that decide nothing by an app's absence."""
     records = {}
     for name, text in texts.items():
-        with contextlib.suppress(ValueError):
+        with contextlib.suppress(DamagedRecord):
             records[name] = parse(text, name)
-    return records
+    return only_apps(records)
+
+
+def damaged(texts: dict[str, str]) -> list[str]:
+    """Return the names of the damaged records."""
+    names = []
+    for name, text in texts.items():
+        try:
+            parse(text, name)
+        except DamagedRecord:
+            names.append(name)
+    return names
 
 
 def only_apps(records: Mapping[str, DeploymentRecord]) -> dict[str, AppRecord]:
     """Return `records` without those of stacks."""
     return {name: record for name, record in records.items() if isinstance(record, AppRecord)}
-
-
-def read_apps(secrets: str) -> dict[str, AppRecord]:
-    """Return the records of all apps in the secrets folder, without damaged ones."""
-    return only_apps(parse_all(read_all(secrets)))
 
 
 def save(secrets: str, name: str, text: Optional[str]) -> None:
@@ -216,11 +236,20 @@ def delete_history(secrets: str, name: str) -> None:
 
 
 def read_earlier(secrets: str, name: str, version: str) -> Optional[AppRecord]:
-    """Return the record of an app's version with this ID, which may come from a node; None if there is none."""
-    if not _VERSION_ID.fullmatch(version):
+    """
+    Return the record of an app's version with this ID, which may come from a node; None if there is none.
+
+    :raises DamagedRecord:
+    """
+    file = history_path(secrets, name, version)
+    text = files.read(file) if _VERSION_ID.fullmatch(version) else None
+    if text is None:
         return None
-    text = files.read(history_path(secrets, name, version)) or ""
-    return only_apps(parse_all({name: text})).get(name)
+    try:
+        return only_apps(parse_all({name: text})).get(name)
+    except DamagedRecord:
+        hint = f"rpiomega restore file MASTER:{file}; or delete it, and do without that version"
+        raise DamagedRecord(file, hint) from None
 
 
 def create_history(secrets: str, name: str) -> None:
@@ -241,19 +270,30 @@ def _add_to_history(secrets: str, name: str, version: str, text: str) -> None:
 
 def apps_on(records: dict[str, str], node: str) -> dict[str, str]:
     """Return {app: its version as text} for the apps of a node that are not replicated. `records`: of `read_all`."""
-    versions = [record.version for record in only_apps(parse_all(records)).values() if record.node == node]
+    versions = [record.version for record in intact_apps(records).values() if record.node == node]
     return {version.name: version.to_text() for version in versions if not version.replicate}
 
 
 def replicated_apps(records: dict[str, str]) -> dict[str, str]:
     """Like `apps_on`, for the replicated apps. After a failover, their records name the wrong node."""
-    versions = [record.version for record in only_apps(parse_all(records)).values()]
+    versions = [record.version for record in intact_apps(records).values()]
     return {version.name: version.to_text() for version in versions if version.replicate}
 
 
+def former_host_data(secrets: str, records: dict[str, str], node: str) -> dict[str, list[str]]:
+    """Return {app that the first release has had on a node: its host data}, for `omega.apps.node.first_release`."""
+    found = {}
+    for name, text in records.items():
+        first_list = os.path.join(secrets, FOLDER, name + placement_history.FIRST_SUFFIX)
+        if f'"{node}"' in (files.read(first_list) or ""):
+            found.update({app: record.version.host_data() for app, record in intact_apps({name: text}).items()})
+    return found
+
+
 def auto_updated(secrets: str) -> list[str]:
-    """Return the apps that have unattended updates."""
-    return [name for name, record in read_apps(secrets).items() if record.auto_update]
+    """Return the apps that have unattended updates, or may have: those whose records are damaged."""
+    texts = read_all(secrets)
+    return [name for name, record in intact_apps(texts).items() if record.auto_update] + damaged(texts)
 
 
 def is_versioned(name: str, stack: str) -> bool:

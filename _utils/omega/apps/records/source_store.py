@@ -28,11 +28,15 @@ class SourceSummary:
     :param digest: of the files and the owner's answers; "" from the start of a deployment until its success
     :param required: the paths in the site folder without which the project would deploy with something empty
     :param variables: likewise, the variables of the shell
+    :param files: {name: digest} of the files of the last deployment, from its start; {} if they are not known
+    :param author: of that deployment, as in `history.HistoryEntry`
     """
 
     digest: str = ""
     required: list[str] = field(default_factory=list)
     variables: list[str] = field(default_factory=list)
+    files: dict[str, str] = field(default_factory=dict)
+    author: str = ""
 
 
 def save(secrets: str, name: str, text: str, summary: SourceSummary) -> bool:
@@ -69,11 +73,15 @@ def read_summary(secrets: str, name: str) -> SourceSummary:
     return SourceSummary()
 
 
-def clear_digest(secrets: str, name: str) -> None:
-    """Make every copy of a project count as changed. A deployment that fails may still leave its version running."""
-    summary = read_summary(secrets, name)
-    if summary.digest:
-        _write_summary(secrets, name, replace(summary, digest=""))
+def clear_digest(secrets: str, name: str, digests: Optional[dict[str, str]] = None, author: str = "") -> None:
+    """
+    Make every copy of a project count as changed. A deployment that fails may still leave its version running.
+
+    :param digests: like `author`, the `SourceSummary.files` of the deployment that begins
+    """
+    record_store.create_history(secrets, name)
+    summary = replace(read_summary(secrets, name), digest="", files=digests or {}, author=author)
+    _write_summary(secrets, name, summary)
 
 
 def _write_summary(secrets: str, name: str, summary: SourceSummary) -> None:

@@ -79,11 +79,14 @@ class UnattendedJournal:
 
 
 def read() -> UnattendedJournal:
-    """Return the journal; an empty one if the file is absent or damaged."""
-    try:
-        return schema.decode(UnattendedJournal, formats.UNATTENDED_JOURNAL.loads(files.read(PATH) or "{}", PATH), PATH)
-    except ValueError:
+    """Return the journal; an empty one if there is no file. Raise `record_store.DamagedRecord`."""
+    text = files.read(PATH)
+    if text is None:
         return UnattendedJournal()
+    try:
+        return schema.decode(UnattendedJournal, formats.UNATTENDED_JOURNAL.loads(text, PATH), PATH)
+    except ValueError:
+        raise record_store.DamagedRecord(PATH) from None
 
 
 def write(journal: UnattendedJournal) -> None:
@@ -96,9 +99,12 @@ def write(journal: UnattendedJournal) -> None:
 
 def open_problems() -> list[Notice]:
     """Return the last notice of each app that the owner has neither updated nor switched off since."""
-    delays = read().delays
+    try:
+        delays = read().delays
+    except record_store.DamagedRecord:  # it is a finding of its own
+        return []
     problems = []
-    for app, record in record_store.read_apps(layout.SECRETS).items():
+    for app, record in record_store.intact_apps(record_store.read_all(layout.SECRETS)).items():
         delay = delays.get(app)
         if delay and delay.notice and record.auto_update and record.images == delay.images:
             problems.append(delay.notice)

@@ -92,8 +92,8 @@ class UnattendedRun:
     def _visit(self, app: str) -> AppOutcome:
         try:
             with self._cluster.lock(app, LOCK_TIMEOUT):
-                record = self._cluster.read_app_records().get(app)
-                if not record or not record.auto_update:  # the owner was faster
+                record = self._cluster.read_record(app)
+                if not isinstance(record, AppRecord) or not record.auto_update:  # the owner was faster
                     return AppOutcome(True)
                 self._journal.track(app, record.images)
                 return self._consider(app, record)
@@ -225,8 +225,8 @@ class UnattendedRun:
         cluster = self._cluster
         app = update.app
         with cluster.lock(app, LOCK_TIMEOUT):
-            record = cluster.read_app_records().get(app)
-            if not record:
+            record = cluster.read_record(app)
+            if not isinstance(record, AppRecord):
                 return None
             node = cluster.placement.app_node(app)
             state = cluster.query(node, control.read_state, app)

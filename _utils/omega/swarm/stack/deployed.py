@@ -45,10 +45,8 @@ def parse(name: str, text: str) -> DeploymentRecord:
     """Return the record of an app or stack. Raise SwarmError ("refused") if it is damaged, or newer."""
     try:
         return record_store.parse(text, name)
-    except formats.NewerFormat as error:
+    except (formats.NewerFormat, record_store.DamagedRecord) as error:
         raise SwarmError("refused", error.message, error.hint) from None
-    except ValueError:
-        raise SwarmError("refused", f"{name}: its record is damaged", "run `rpiomega deploy` again") from None
 
 
 def deployment_of(
@@ -147,9 +145,8 @@ class Transaction(StackOperation):
         :param wait: commit only when the services are healthy
         """
         record = parse(self.name, text)
-        with contextlib.suppress(SwarmError):  # a damaged record must not block its own replacement
-            old_values = parse(self.name, previous).private_values if previous else []
-            record = replace(record, private_values=record.private_values + old_values)
+        if previous is not None:
+            record = replace(record, private_values=record.private_values + parse(self.name, previous).private_values)
         deployment = deployment_of(self.engine, self.store, self.name, record, peers, self._site)
         if test:
             deployment.deploy(None)

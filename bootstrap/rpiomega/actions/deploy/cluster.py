@@ -9,7 +9,7 @@ from typing import Any
 
 from omega.apps.node.placement import Placement
 from omega.apps.node.transfer.rsync import RECEIVE, SEND, CopyPass
-from omega.apps.records.record_store import DeploymentRecord
+from omega.apps.records import record_store
 from omega.core import rpc
 from omega.plans.base import Plan
 from omega.plans.cluster import Cluster, SiteFacts
@@ -52,6 +52,9 @@ class SshCluster(Cluster):
 
     def read_records(self) -> dict[str, DeploymentRecord]:
         return records.read(self.session)  # with the files of stacks, they may exceed the size of a call's answer
+
+    def read_record(self, name: str) -> DeploymentRecord | None:
+        return records.read(self.session, name).get(name) if record_store.NAME.fullmatch(name) else None
 
 
 def site_facts(site: Site) -> SiteFacts:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import base64
+
 from omega.apps import naming
 from omega.apps.records import record_store
 from omega.apps.records.record_store import AppRecord, DeploymentRecord
@@ -27,11 +29,18 @@ def require_own(session: Session, name: str) -> None:
 
 
 def read(session: Session, name: str = "*") -> dict[str, DeploymentRecord]:
-    """Return {name: record} of one deployment, or of all. A damaged record counts as absent."""
+    """Return {name: record} of one deployment, or of all. Raise as `record_store.parse`."""
+    return record_store.parse_all(read_texts(session, name))
+
+
+def read_texts(session: Session, name: str = "*") -> dict[str, str]:
+    """Like `read`, with the records as in `record_store.read_all`."""
     pattern = record_store.path(layout.SECRETS, name)
-    script = f'for file in {pattern}; do [ ! -e "$file" ] || {{ basename "$file" .json && cat "$file" && echo; }}; done'
+    print_record = 'basename "$file" .json && base64 -w0 "$file" && echo || exit'
+    script = f'for file in {pattern}; do [ ! -e "$file" ] || {{ {print_record}; }}; done'
     lines = _output(connect_master(session).remote, script).splitlines()
-    return record_store.parse_all(dict(zip(lines[::2], lines[1::2])))
+    contents = dict(zip(lines[::2], map(base64.b64decode, lines[1::2])))
+    return {key: content.decode() if content.isascii() else "" for key, content in contents.items()}
 
 
 def read_apps(session: Session) -> dict[str, AppRecord]:

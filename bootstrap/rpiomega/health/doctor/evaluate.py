@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator
 
-from rpiomega.health.doctor import backup_targets, certificates, network, power, storage, system
+from rpiomega.health.doctor import backup_targets, certificates, network, power, storage, stored_files, system
 from rpiomega.health.finding import Finding
 from rpiomega.node.steps.doctor import BoardFacts
 from rpiomega.site import Site, SiteNode
@@ -25,6 +25,7 @@ def _node(node: SiteNode, facts: BoardFacts, site: Site) -> Iterator[Finding]:
     yield from system.memory(node, facts.memory_mb, site)
     yield from system.clock(name, facts)
     yield from storage.damaged_state(name, facts.damage)
+    yield from stored_files.check(name, facts.damaged_files)
     yield from system.software(name, facts)
     yield from system.master_settings(name, facts)
     yield from storage.file_systems(name, facts.file_systems, backup_targets.disk_of(site, name))

@@ -17,7 +17,7 @@ from omega.swarm import overlay_mtu
 from omega.swarm.overlay_mtu import OversizedNetwork
 from rpiomega.node import api, salt_config
 from rpiomega.node.board import Board
-from rpiomega.node.doctor import damage, firewall, identity, ports, storage, system
+from rpiomega.node.doctor import damage, firewall, identity, ports, storage, stored_files, system
 from rpiomega.node.doctor.firewall import FirewallFacts
 from rpiomega.node.doctor.ports import Endpoint
 from rpiomega.node.doctor.storage import FileSystem, WriteLatency
@@ -58,6 +58,7 @@ class BoardFacts:
     pool: Optional[replicas.PoolState] = None
     certificates: dict[str, Timestamp] = field(default_factory=dict)
     damage: dict[Name, str] = field(default_factory=dict)
+    damaged_files: list[stored_files.DamagedFile] = field(default_factory=list)
 
 
 def examine_board(board: Board, apt_proxy: str, remote_nodes: list[str], tunnel_mtu: int) -> BoardFacts:
@@ -91,6 +92,7 @@ def examine_board(board: Board, apt_proxy: str, remote_nodes: list[str], tunnel_
         pool=replicas.read_status() if board.live else None,
         certificates=_certificates() if board.live else {},
         damage=damage.find(board, api.docker_info(board)[0], api.consul(board, "/v1/status/leader")[1]),
+        damaged_files=stored_files.find(board),
     )
 
 

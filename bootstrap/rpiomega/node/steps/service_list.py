@@ -89,8 +89,9 @@ def _get(board: Board, path: str) -> list[dict[str, Any]]:
 
 
 def _deployments() -> Deployments:
-    recorded = list(record_store.read_all(layout.SECRETS))
-    return Deployments(in_progress.read(), record_store.auto_updated(layout.SECRETS), recorded)
+    texts = record_store.read_all(layout.SECRETS)
+    auto_updated = [name for name, record in record_store.intact_apps(texts).items() if record.auto_update]
+    return Deployments(in_progress.read(), auto_updated, list(texts))
 
 
 def _service(entry: dict[str, Any], tasks: list[dict[str, Any]], nodes: list[dict[str, Any]]) -> ServiceDetails:

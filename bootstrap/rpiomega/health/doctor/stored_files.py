@@ -1,0 +1,31 @@
+"""Findings about the stored files that a node can no longer read, for `rpiomega status` and `rpiomega doctor`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from rpiomega.health.finding import Finding
+from rpiomega.node.doctor.stored_files import JOURNAL, KEPT, LIST, RECORD, DamagedFile
+
+GUIDE = "`rpiomega help formats damaged-files`"
+_CONSEQUENCES = {
+    RECORD: "no command changes its app or stack",
+    LIST: "what it lists is unknown",
+    KEPT: "`rpiomega kept ls` lacks its data",
+    JOURNAL: "an interrupted operation cannot finish",
+}
+
+
+def check(node: str, damaged: list[DamagedFile]) -> Iterator[Finding]:
+    """Yield a finding for each file."""
+    for file in damaged:
+        message = f"{file.path} is damaged, so {_CONSEQUENCES[file.kind]}"
+        yield Finding(node, "damaged-file", "error", message, _hint(node, file))
+
+
+def _hint(node: str, file: DamagedFile) -> str:
+    if file.copy:
+        return f"rpiomega ssh {node} -- sudo cp -p {file.copy} {file.path}"
+    if file.kind in (RECORD, LIST):
+        return f"rpiomega restore file {node}:{file.path}; without a backup, see {GUIDE}"
+    return f"see {GUIDE}"

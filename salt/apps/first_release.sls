@@ -1,0 +1,33 @@
+{#- Only on a node that the first release has set up. See _utils/omega/apps/node/first_release.py. -#}
+{% from 'rpiomega/map.jinja' import omega with context %}
+{% set host_data = pillar.get('rpiomega_secrets', {}).get('former_host_data', {}) %}
+
+include:
+  - docker
+  - rpiomega.library
+
+{% if salt['file.directory_exists']('/var/lib/rpiomega/needs') %}
+apps.first_release.units:
+  service.dead:
+    - names: [rpiomega-needs.path, rpiomega-needs.service]
+    - require_in:
+      - file: apps.target
+  file.absent:
+    - names:
+      - /etc/systemd/system/rpiomega-needs.path
+      - /etc/systemd/system/rpiomega-needs.service
+    - require:
+      - service: apps.first_release.units
+
+{#- Before the target, which starts the recovery of an interrupted update. #}
+apps.first_release:
+  cmd.run:
+    - name: {{ ('/usr/bin/python3 -I ' ~ omega.consul.programs ~ '/omega/run.py omega.apps.node.first_release '
+                ~ host_data | json | quote) | json }}
+    - require:
+      - sls: docker
+      - rpiomega_library: rpiomega.library
+      - file: apps.first_release.units
+    - require_in:
+      - systemd_unit: apps.target
+{% endif %}

@@ -1,0 +1,165 @@
+"""A stored file that cannot be read is a finding with a safe hint, and never counts as absent."""
+
+import shlex
+import subprocess
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+import stored_formats
+from stored_formats import NOW, VERSION, VERSION_ID
+
+from omega.apps.node import inspection, journal, runtime, storage
+from omega.apps.node.checkpoints import scope
+from omega.apps.records import history, placement_history, record_store
+from omega.apps.records.record_store import AppRecord, DamagedRecord
+from omega.core import layout, schema
+from omega.core.errors import Failure
+from omega.master.unattended import journal as unattended
+from omega.plans.cluster import Cluster, SiteFacts
+from rpiomega.actions.deploy import records
+from rpiomega.health.doctor import stored_files as findings
+from rpiomega.node.board import Board
+from rpiomega.node.doctor import stored_files
+
+RECORD = AppRecord(NOW, 300, ingress_option="diary", version=VERSION, node="pi2", auto_update=True)
+DAMAGE = {
+    "empty": lambda _: b"",
+    "cut": lambda data: data[:40],
+    "zeroed": lambda data: b"\0" * len(data),
+    "lines": lambda data: b"\n\nfront\n" + data[1:],
+    "bit in a key": lambda data: data.replace(b'"timeout"', b'"timeouu"'),
+    "bit in a value": lambda data: data.replace(b"diary", b"di\xe1ry"),
+    "first release": lambda _: b'{"compose": {}, "version": {}}',
+}
+
+
+@pytest.fixture
+def secrets(tmp_path, monkeypatch):
+    """The master's secrets folder, with the app `blog` and the stack `front`."""
+    stored_formats.redirect(monkeypatch, tmp_path)
+    folder = f"{tmp_path}{layout.SECRETS}"
+    Path(folder).mkdir(parents=True)
+    record_store.save(folder, "blog", RECORD.to_text())
+    record_store.save(folder, "front", record_store.StackRecord(NOW, 300).to_text())
+    history.append(folder, "blog", history.HistoryEntry(0, NOW, "deploy", history.OK, VERSION_ID, {}, {}), VERSION_ID)
+    return folder
+
+
+@pytest.fixture(params=DAMAGE)
+def damaged(secrets, request):
+    file = Path(record_store.path(secrets, "blog"))
+    file.write_bytes(DAMAGE[request.param](file.read_bytes()))
+    return secrets
+
+
+def findings_of(root):
+    return list(findings.check("pi1", stored_files.find(Board(str(root)))))
+
+
+def test_a_plan_refuses_the_app_and_still_reads_the_others(damaged, monkeypatch):
+    monkeypatch.setattr(layout, "SECRETS", damaged)
+    transport = SimpleNamespace(send=lambda *_, **__: record_store.read_all(damaged))
+    cluster = Cluster(SiteFacts({}, []), transport, None)
+    for read in (lambda: cluster.read_record("blog"), cluster.read_records, cluster.read_app_records):
+        with pytest.raises(DamagedRecord, match="blog.json"):
+            read()
+    assert cluster.read_record("front").created == NOW
+    assert record_store.auto_updated(damaged) == ["blog"]  # so that the night's run tells the owner
+    assert record_store.apps_on(record_store.read_all(damaged), "pi2") == {}  # the pillar still renders
+
+
+def test_the_workstation_reads_the_same_over_ssh(damaged, monkeypatch):
+    def run(script):
+        return subprocess.run(["sh", "-c", script], capture_output=True, timeout=30, check=False)
+
+    monkeypatch.setattr(layout, "SECRETS", damaged)
+    master = SimpleNamespace(remote=SimpleNamespace(run=run, as_root=str))
+    monkeypatch.setattr(records, "connect_master", lambda _session: master)
+    assert records.read_texts(None) == record_store.read_all(damaged)
+    with pytest.raises(DamagedRecord):
+        records.read(None)
+
+
+def test_the_hint_brings_the_record_back(damaged, tmp_path):
+    (finding,) = findings_of(tmp_path)
+    assert finding.severity == "error"
+    subprocess.run(shlex.split(finding.hint.partition("-- sudo ")[2]), timeout=30, check=True)
+    assert record_store.parse(record_store.read_all(damaged)["blog"]) == RECORD
+    assert findings_of(tmp_path) == []
+
+
+def test_without_an_intact_copy_the_hint_leads_to_the_backups(secrets, tmp_path):
+    for file in (record_store.path(secrets, "blog"), record_store.history_path(secrets, "blog", VERSION_ID)):
+        Path(file).write_text("{")
+    (finding,) = findings_of(tmp_path)
+    assert finding.hint.startswith("rpiomega restore file pi1:")
+    with pytest.raises(DamagedRecord, match=VERSION_ID):
+        record_store.read_earlier(secrets, "blog", VERSION_ID)
+
+
+@pytest.mark.parametrize("content", ["", "[{"])
+def test_a_damaged_list_is_not_started_afresh(secrets, tmp_path, content):
+    placements = record_store.placement_history_path(secrets, "blog")
+    entry = history.read(secrets, "blog")[0]
+    uses = {
+        history.path_of(secrets, "blog"): lambda: history.append(secrets, "blog", entry, VERSION_ID),
+        placements: lambda: placement_history.add(placements, "pi3", secrets),
+        unattended.PATH: unattended.read,
+    }
+    for file, use in uses.items():
+        Path(file).write_text(content)
+        with pytest.raises(Failure, match="damaged"):
+            use()
+        assert Path(file).read_text() == content
+    assert len(findings_of(tmp_path)) == 2  # the third only on a live board
+
+
+@pytest.mark.parametrize(
+    "file",
+    [
+        "/srv/rpiomega-data/blog.kept/1800000000.json",
+        "/var/lib/rpiomega/releases/blog",
+        "/var/lib/rpiomega/originals/blog.json",
+        "/var/lib/rpiomega/backup/restores/front_db.json",
+        "/etc/rpiomega/backup/repositories.json",
+    ],
+)
+def test_a_node_reports_its_own_files(tmp_path, file):
+    path = Path(f"{tmp_path}{file}")
+    path.parent.mkdir(parents=True)
+    path.write_text("{}")
+    assert findings_of(tmp_path) == []
+    path.write_text("")
+    assert [file in finding.message for finding in findings_of(tmp_path)] == [True]
+
+
+def test_a_node_cannot_put_a_command_into_the_hint():
+    with pytest.raises(ValueError, match="copy"):
+        schema.decode(stored_files.DamagedFile, {"path": "/a", "kind": "record", "copy": "/b; reboot"}, "answer")
+
+
+@pytest.mark.parametrize("content", ["", "{", '{"phase": "returning"}'])
+def test_no_version_starts_beside_a_damaged_journal(secrets, content):
+    Path(layout.APP_RELEASES).mkdir(parents=True)
+    Path(layout.APP_RELEASES, "blog").write_text(content)
+    with pytest.raises(journal.DamagedJournal):
+        journal.unusable_data("blog")
+    assert "damaged" in inspection.states()["blog"].problem
+
+
+def test_no_rollback_takes_the_data_of_a_neighbour_whose_version_is_damaged(secrets, monkeypatch):
+    monkeypatch.setattr(scope, "_of_containers", lambda _app: [])
+    file = Path(runtime.App("wiki").version_file)
+    file.parent.mkdir(parents=True)
+    file.write_text("{")
+    with pytest.raises(Failure, match="wiki.* is damaged"):
+        scope.foreign_claims("blog")
+
+
+def test_removing_an_app_spares_the_kept_data_of_a_damaged_record(secrets):
+    folder = Path(layout.APP_DATA, "blog.kept").resolve()
+    folder.mkdir(parents=True)
+    assert storage._folders("blog") == [str(folder)]
+    (folder / "1800000000.json").write_text("")
+    assert storage._folders("blog") == []
