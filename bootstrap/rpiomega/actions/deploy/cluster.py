@@ -10,6 +10,7 @@ from typing import Any
 from omega.apps.node.placement import Placement
 from omega.apps.node.transfer.rsync import RECEIVE, SEND, CopyPass
 from omega.apps.records import record_store
+from omega.apps.records.record_store import DeploymentRecord
 from omega.core import rpc
 from omega.plans.base import Plan
 from omega.plans.cluster import Cluster, SiteFacts
