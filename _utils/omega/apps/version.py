@@ -82,7 +82,8 @@ class AppVersion:
     :param fixed_images: those that the project itself names with a digest
     :param rejected: the digests that the owner has rolled back, which are not installed again unasked
     :param address: follows the app, see `omega.apps.node.address`; or "". Like `replicate`, it is not part of the `id`
-    :param uses: {mounted path: ``own`` or ``library``}, as the owner has said; see `omega.apps.ownership`
+    :param uses: {mounted path: ``own`` or ``library``}, as the owner has said; see `omega.apps.ownership`.
+        ``shared``: the first release has left it out of the backups for that label, so it stays out
     :param renumbered: {a former address of the cluster that a port or a built image names: the present one}. The node
         applies it as it starts the app, so the `id` stays, by which backups and checkpoints refer to the version
     :param is_beside_original: see `beside_original`
@@ -153,13 +154,14 @@ class AppVersion:
     def from_text(cls, text: str, source: str = "the version of an app") -> AppVersion:
         """Return the version of `to_text`, without the fields that a newer release has added. Raise NewerFormat."""
         compose = compose_file.unescaped(json.loads(text))
-        extension = known_fields(cls, formats.APP_VERSION.read(compose.pop(EXTENSION), source))
+        stored = {**compose.pop(EXTENSION), "compose": compose}
+        extension = known_fields(cls, formats.APP_VERSION.read(stored, source))
         extension["files"] = {
             path: ProjectFile(**known_fields(ProjectFile, entry)) for path, entry in extension["files"].items()
         }
         extension["forwards"] = [Forward(**known_fields(Forward, entry)) for entry in extension["forwards"]]
         compose["name"] = compose["name"].removeprefix(BESIDE_PREFIX)
-        return cls(compose, **extension)
+        return cls(**extension)
 
     def beside_original(self) -> AppVersion:
         """

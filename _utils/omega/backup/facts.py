@@ -77,6 +77,7 @@ class BackupFacts:
     autolocked: bool = False  # the swarm state is encrypted; a manager that is still locked has `manager` False
     engine_problem: str = ""  # why Docker could not be queried; "" if it was, or if it is not installed
     claims: tuple[Claim, ...] = ()  # of the installed apps, with real paths
+    never_saved: tuple[str, ...] = ()  # real paths that are labelled as shared since the first release
     app_data: str = layout.APP_DATA  # its real path
     read_only: dict[str, bool | None] = field(default_factory=dict)  # {path: whether to save it; None: nobody said}
 
@@ -167,6 +168,7 @@ def gather(
         engine_problem=engine_problem,
         claims=tuple(real_claims(versions)),
         read_only=read_only,
+        never_saved=_never_saved(versions),
         app_data=os.path.realpath(layout.APP_DATA),
     )
 
@@ -190,6 +192,12 @@ def read_only_libraries(choices: Mapping[str, bool | None], containers: Iterable
     written = [name for item in containers for name in item.volumes if is_bind(name) and name not in item.exempt]
     saved = [path for path, is_saved in choices.items() if is_saved]
     return [path for path in saved if not any(service_data.within(path, other) for other in written)]
+
+
+def _never_saved(versions: Iterable[AppVersion]) -> tuple[str, ...]:
+    shares = [point for point, kind in mounted().items() if is_remote(kind)]
+    uses = [item for version in versions for item in version.uses.items()]
+    return tuple(real_path(path, shares) for path, use in uses if use == service_data.SHARED)
 
 
 def real_claims(versions: Iterable[AppVersion]) -> list[Claim]:

@@ -49,7 +49,8 @@ def opt_out_reason(
         return "backup mode is `no`"
     if volume.name in settings.volumes:
         return ""
-    if users and all(volume.name in item.exempt for item in users) and not _other_writers(volume, (), facts):
+    is_exempt = users and all(volume.name in item.exempt for item in users)
+    if is_exempt and (volume_path(volume) in facts.never_saved or not _other_writers(volume, (), facts)):
         return f"{users[0].exempt[volume.name]} (label {service_data.LABEL})"
     absolute_patterns = [pattern for pattern in settings.exclude if pattern.lstrip("!").startswith("/")]
     if is_bind(volume.name) and manifest.exclude_matcher(absolute_patterns)(volume.name):

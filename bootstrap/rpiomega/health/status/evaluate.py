@@ -10,7 +10,7 @@ from dataclasses import replace
 from omega.core import damage
 from omega.core.quorum import majority
 from rpiomega import __version__, revision
-from rpiomega.health.doctor import backup, backup_targets, certificates, storage
+from rpiomega.health.doctor import backup, backup_targets, certificates, storage, stored_files
 from rpiomega.health.finding import Finding, apply_hint, ordered, up_hint
 from rpiomega.health.status import new_data, remote, replication, services
 from rpiomega.health.status.service_state import waits_for_maintenance
@@ -113,6 +113,7 @@ def _node(cluster: ClusterView, name: str) -> Iterator[Finding]:
         return
     yield from _salt_services(cluster, name)
     yield from _damage(cluster, name)
+    yield from stored_files.check(name, facts.damaged_files)
     if _awaits_first_apply(facts):
         return
     yield from _swarm_membership(cluster, name)
