@@ -19,15 +19,12 @@ apps.first_release.units:
     - require:
       - service: apps.first_release.units
 
-{#- Before the target, which starts the recovery of an interrupted update. #}
 apps.first_release:
   cmd.run:
     - name: {{ ('/usr/bin/python3 -I ' ~ omega.consul.programs ~ '/omega/run.py omega.apps.node.first_release '
                 ~ host_data | json | quote) | json }}
     - require:
-      - sls: docker
+      - systemd_unit: docker.service
       - rpiomega_library: rpiomega.library
       - file: apps.first_release.units
-    - require_in:
-      - systemd_unit: apps.target
 {% endif %}
