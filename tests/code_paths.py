@@ -198,6 +198,8 @@ LONG_FILES = {
     "lab/test_update_rpiomega.py": [
         "_utils/omega/core/formats.py",
         "_utils/omega/core/library.py",
+        "_utils/omega/apps/node/first_release.py",
+        "salt/apps/first_release.sls",
         "_utils/omega/apps/records/supervisor_service.py",
         "_utils/omega/replication/protocol.py",
         "bootstrap/rpiomega/__init__.py",
