@@ -82,6 +82,7 @@ class _DeployCommand(options.SectionedCommand):
 @click.option("--build", is_flag=True, help="Build each service that has `build`, even if a registry has its `image`.")
 @click.option("--with-registry-auth", is_flag=True, help="Pull with root's `docker login` of the manager.")
 @click.option("--ignore-missing", is_flag=True, help="Go on without a file or variable that the last deployment had.")
+@click.option("--overwrite", is_flag=True, help="Undo a deployment whose files this copy of the site has not seen.")
 @_no_backup
 @_new_data_path
 @_retry
@@ -96,6 +97,7 @@ def deploy(
     name: str,
     env_files: tuple[Path, ...],
     profiles: tuple[str, ...],
+    overwrite: bool,
     **given: Any,
 ) -> None:
     """Deploy a Compose project.
@@ -112,6 +114,7 @@ def deploy(
     """
     if given["address"] and not compose.is_address(given["address"]):
         raise click.BadParameter("use an address such as 192.168.1.53, or off", param_hint="--address")
+    session.overwrite = overwrite
     given["node"] = given["node"] and session.select_one(given["node"])
     request = DeployRequest(**{key: value for key, value in given.items() if value})
     listed.deploy(session, listed.ProjectArguments(files, name, env_files, profiles), request)
@@ -151,12 +154,13 @@ def history(session: Session, app: str) -> None:
     if session.as_json:
         options.print_json([asdict(version) for version in versions])
         return
-    rows = [("VERSION", "TIME", "BY", "RESULT", "DATA", "IMAGES")]
+    rows = [("VERSION", "TIME", "BY", "WHO", "RESULT", "DATA", "IMAGES")]
     for version in versions:
         result = f"{version.outcome}, current" if version.is_current else version.outcome
         data = rfc3339.local(version.data_time) if version.data_time else "-"
         images = ", ".join(sorted(set(version.releases.values())))
-        rows.append((str(version.number), rfc3339.local(version.time), version.origin, result, data, images))
+        moment = rfc3339.local(version.time)
+        rows.append((str(version.number), moment, version.origin, version.author or "-", result, data, images))
     session.say(*aligned(rows))
     if kept := [version for version in versions if version.kept_data]:
         hint = "see `rpiomega help updates checkpoints`"

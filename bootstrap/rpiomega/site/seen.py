@@ -1,7 +1,8 @@
 """The versions of the site's files that this copy has seen: replacing one of them on the master loses nothing.
 
 A version is seen if this copy has last sent or fetched it, or if git has it in the history since then. The record is in
-the site's folder, so it follows the folder. A fresh clone has none, and relies on its history.
+the site's folder, so it follows the folder. A fresh clone has none, and relies on its history. The files of each
+app have their own record, because two apps may have deployed different versions of one file.
 """
 
 from __future__ import annotations
@@ -27,9 +28,9 @@ def site_digest(text: str) -> str:
     return site_tree.digest(json.dumps(shared or text, sort_keys=True, default=str).encode())
 
 
-def unseen(site_file: Path, own: Digests, masters: Digests) -> list[str]:
+def unseen(site_file: Path, own: Digests, masters: Digests, app: str = "") -> list[str]:
     """Return the names whose change or removal on the master would be lost if it got the files `own`."""
-    record = _read(site_file)
+    record = _read(site_file, app)
     names = []
     for name in sorted({*own, *masters}):
         theirs = masters.get(name, ABSENT)
@@ -40,22 +41,32 @@ def unseen(site_file: Path, own: Digests, masters: Digests) -> list[str]:
     return names
 
 
-def remember(site_file: Path, versions: Mapping[str, list[str]]) -> None:
+def remember(site_file: Path, versions: Mapping[str, list[str]], app: str = "") -> None:
     """Record name -> the digests that the master may have: two while a file is being sent, otherwise one."""
-    record = _read(site_file) | dict(versions)
-    present = {name: digests for name, digests in record.items() if set(digests) != {ABSENT}}
+    replace_all(site_file, _read(site_file, app) | dict(versions), app)
+
+
+def has_any(site_file: Path, app: str) -> bool:
+    """Return whether this copy has seen a version of an app on the master."""
+    return bool(_read(site_file, app))
+
+
+def replace_all(site_file: Path, versions: Mapping[str, list[str]], app: str) -> None:
+    """Like `remember`, but forget all other names."""
+    present = {name: digests for name, digests in versions.items() if set(digests) != {ABSENT}}
     with contextlib.suppress(OSError):  # a read-only checkout still has its history
         salt_folders.state_folder(site_file.parent)
-        files.write(str(_path(site_file)), json.dumps(present, indent=2), 0o600)
+        files.write(str(_path(site_file, app)), json.dumps(present, indent=2), 0o600)
 
 
-def _path(site_file: Path) -> Path:
-    return site_file.absolute().parent / salt_folders.STATE / f"{site_file.name}.seen"
+def _path(site_file: Path, app: str) -> Path:
+    name = f"{site_file.name}.{app}" if app else site_file.name
+    return site_file.absolute().parent / salt_folders.STATE / f"{name}.seen"
 
 
-def _read(site_file: Path) -> dict[str, list[str]]:
+def _read(site_file: Path, app: str) -> dict[str, list[str]]:
     try:
-        return dict(json.loads(_path(site_file).read_bytes()))
+        return dict(json.loads(_path(site_file, app).read_bytes()))
     except (OSError, ValueError):
         return {}
 

@@ -68,6 +68,7 @@ def run(tmp_path, monkeypatch):
             images.inspect: {},
             source_store.read_summary: source_store.SourceSummary(),
             source_store.save: True,
+            source_store.read: None,
             in_progress.announce: [],
             images.resolve: {"nginx": Resolution(DIGEST)},
             url_probe.request_all: lambda node, call: dict.fromkeys(call["targets"], Answer(urls_work)),

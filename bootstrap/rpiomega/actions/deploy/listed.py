@@ -9,7 +9,7 @@ from pathlib import Path
 
 from omega.apps.records.record_store import AppRecord, DeploymentRecord
 from omega.core.errors import Failure
-from rpiomega.actions.deploy import listing, records, run, stored_sources
+from rpiomega.actions.deploy import deployed_files, listing, records, run, stored_sources
 from rpiomega.actions.deploy.app import DeployRequest
 from rpiomega.apps import compose
 from rpiomega.apps.compose import Project
@@ -86,6 +86,8 @@ def _deploy_if_changed(
     is_forced = request.pull or request.build or request.retry
     if record and not is_forced and listing.read_summary(session, name).digest == listing.digest(project, entry):
         session.say(f"{name} is unchanged")
+        if not session.dry_run:
+            deployed_files.remember(session, name, listing.file_digests(session, project))
         return True
     return run.deploy(session, project, request)
 

@@ -9,12 +9,13 @@ from dataclasses import replace
 from pathlib import Path
 
 from omega.apps import naming
-from omega.apps.records import source_store
+from omega.apps.records import history, source_store
 from omega.apps.records.record_store import AppRecord, DeploymentRecord
 from omega.apps.records.source_store import SourceSummary
 from omega.core import files, layout
-from rpiomega.actions.deploy import records, stored_sources
+from rpiomega.actions.deploy import deployed_files, records, stored_sources
 from rpiomega.actions.deploy.app import DeployRequest
+from rpiomega.actions.deploy.stored_sources import StoredSources
 from rpiomega.actions.managers import connect_master
 from rpiomega.apps import compose, sources
 from rpiomega.apps.compose import AUTO, OFF, Project
@@ -112,6 +113,12 @@ def mark_as_changed(session: Session, name: str) -> None:
         connect_master(session).invoke(source_store.clear_digest, layout.SECRETS, name)
 
 
+def file_digests(session: Session, project: Project) -> dict[str, str]:
+    """Return `deployed_files.digests_of` a project, with its entry if it has one."""
+    project = located(session, project)
+    return deployed_files.digests_of(project, entry_of(session, project))
+
+
 def with_answers(
     session: Session, project: Project, request: DeployRequest, previous: DeploymentRecord | None
 ) -> DeployRequest:
@@ -154,7 +161,7 @@ def remember(session: Session, project: Project) -> None:
         return
     project = located(session, project)
     if not project.site_folder:
-        stored_sources.save(session, name, stored_sources.collect(project), SourceSummary())
+        _store(session, project, stored_sources.collect(project), SourceSummary())
         return
 
     gitignore = str(project.site_folder / ".gitignore")
@@ -174,7 +181,13 @@ def remember(session: Session, project: Project) -> None:
     stored = replace(stored, entry=entry.model_dump_json(), position=list(session.site.apps).index(name))
     required = {project.site_path(path) for path in (*secrets, *sources.roots_of(project)) if _has_content(path)}
     summary = SourceSummary(digest(project, entry), sorted(required - {""}), project.shell_variables)
-    stored_sources.save(session, name, stored, summary)
+    _store(session, project, stored, summary)
+
+
+def _store(session: Session, project: Project, stored: StoredSources, summary: SourceSummary) -> None:
+    digests = file_digests(session, project)
+    stored_sources.save(session, project.name, stored, replace(summary, files=digests, author=history.author()))
+    deployed_files.remember(session, project.name, digests)
 
 
 def record_move(session: Session, name: str, node: str) -> None:
@@ -187,7 +200,10 @@ def record_move(session: Session, name: str, node: str) -> None:
 
 def forget(session: Session, name: str) -> None:
     """Remove the entry of an app that was removed, which the next `deploy` would otherwise bring back."""
-    if name in session.site.apps and not session.dry_run:
+    if session.dry_run:
+        return
+    deployed_files.remember(session, name, {})
+    if name in session.site.apps:
         _write(session, app_list.without_entry(session.site_file.read_text(encoding="utf-8"), name))
         session.say(f"{session.site_file}: removed apps.{name}; the project's files remain")
 
