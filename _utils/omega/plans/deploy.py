@@ -20,7 +20,7 @@ from omega.apps.records.record_store import AppRecord
 from omega.apps.version import AppVersion
 from omega.core import image_names, layout, units
 from omega.core.errors import Failure, Refused
-from omega.core.service_data import within
+from omega.core.service_data import SHARED, within
 from omega.plans.attempt import Attempt, add_data, data_path_questions
 from omega.plans.base import Operation, Plan, Question
 from omega.plans.cluster import Cluster, SiteFacts
@@ -74,6 +74,7 @@ class DeployFacts:
 def with_uses(cluster: Cluster, node: str, version: AppVersion, old: AppVersion | None) -> AppVersion:
     """Return a version that knows its libraries: from its labels, from `old`, or by asking about each new host path."""
     uses = (old.uses if old else {}) | ownership.labelled_uses(version)
+    uses = {path: use for path, use in uses.items() if use != SHARED or version.paths().get(path) == SHARED}
     folder = naming.folder_of(version.name)
     new_paths = [path for path in version.data_paths() if path not in uses and not within(path, folder)]
     guesses = cluster.query(node, libraries.suggest, version.without_settings(), new_paths) if new_paths else {}

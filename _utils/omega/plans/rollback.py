@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 
 from omega.apps.node import control, preflight
 from omega.apps.node.checkpoints import proposals, store
-from omega.apps.node.checkpoints.model import FAILED, Checkpoint, Proposal
+from omega.apps.node.checkpoints.model import FAILED, UPDATE, Checkpoint, Proposal
 from omega.apps.node.images.images import ImageFacts
 from omega.apps.records import history
 from omega.apps.records.history import HistoryEntry
@@ -61,7 +61,7 @@ def read_versions(cluster: Cluster, app: str) -> list[ListedVersion]:
         cluster.warn(f"warning: cannot tell which data can be restored: {error}")
 
     current = [entry for entry in entries if entry.version == version_id and entry.outcome != history.FAILED][-1:]
-    kept = {item.release: item.location for item in checkpoints if item.reason == FAILED}
+    kept = {_release_of(item, entries): item.location for item in checkpoints if item.reason == FAILED}
     listed = []
     for entry in entries:
         checkpoint = _checkpoint_of(entry, entries, checkpoints)
@@ -73,6 +73,13 @@ def read_versions(cluster: Cluster, app: str) -> list[ListedVersion]:
     return listed
 
 
+def _release_of(checkpoint: Checkpoint, entries: list[HistoryEntry]) -> float:
+    """Return `Checkpoint.release`, which the first release did not record."""
+    if checkpoint.release or checkpoint.reason not in (UPDATE, FAILED):
+        return checkpoint.release
+    return history.release_at(entries, checkpoint.created)
+
+
 def _checkpoint_of(
     entry: HistoryEntry, entries: list[HistoryEntry], checkpoints: list[Checkpoint]
 ) -> Checkpoint | None:
@@ -82,7 +89,7 @@ def _checkpoint_of(
     later = [other for other in entries if other.number > entry.number]
     successor = [other for other in later if other.outcome != history.FAILED][:1]
     releases = {other.time for other in successor or later}  # the current version has those of failed updates
-    own = [item for item in checkpoints if item.release in releases and item.version == entry.version]
+    own = [item for item in checkpoints if _release_of(item, entries) in releases and item.version == entry.version]
     return next((item for item in reversed(own) if item.reason != FAILED), None)
 
 

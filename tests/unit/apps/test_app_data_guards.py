@@ -177,6 +177,7 @@ def test_a_rollback_leaves_the_disks_that_were_mounted_since_the_checkpoint(node
 
 
 def test_a_rollback_is_refused_if_a_disk_has_taken_the_place_of_a_path(node):
+    node.mounted.append("/")
     films = node.root / "films"
     update("old", [films])
     checkpoint = update("new", [films]).checkpoint

@@ -18,7 +18,7 @@ import contextlib
 import glob
 import os
 from dataclasses import asdict, dataclass, field, replace
-from typing import Any, Optional
+from typing import Optional
 
 from omega.apps.node.checkpoints.model import Checkpoint
 from omega.apps.version import AppVersion, Port, WebPort
@@ -38,6 +38,10 @@ RENAMING = (SETTING_ASIDE, ARRIVING)
 MIXED = (KEEPING, RETURNING, *RENAMING)
 UNSETTLED = (STARTING, *MIXED)  # the data must not be copied as if it were good
 RESERVE = 64 << 20  # bytes that let a rollback begin after the new version has filled the card
+
+
+class DamagedJournal(Failure):
+    """Nothing tells whether the app's data is a mixture, so no version may start on it."""
 
 
 @dataclass(frozen=True)
@@ -83,17 +87,20 @@ class ReleaseJournal:
 
 def read(app: str) -> ReleaseJournal | None:
     """Return an app's journal; None unless a release is in progress."""
-    fields = _load(app)
-    return schema.decode(ReleaseJournal, fields, _path(app)) if fields else None
+    text = files.read(_path(app))
+    if text is None:
+        return None
+    try:
+        entry: ReleaseJournal = schema.decode(ReleaseJournal, formats.RELEASE_JOURNAL.loads(text, _path(app)), app)
+    except ValueError:
+        raise DamagedJournal(f"{_path(app)} is damaged", "see `rpiomega help formats damaged-files`") from None
+    return entry
 
 
 def phase(app: str) -> str:
     """Return the phase of an app's release; "" if there is none."""
-    return str(_load(app).get("phase", ""))
-
-
-def _load(app: str) -> dict[str, Any]:
-    return formats.RELEASE_JOURNAL.loads(files.read(_path(app)) or "{}", _path(app))
+    entry = read(app)
+    return entry.phase if entry else ""
 
 
 def apps() -> list[str]:

@@ -193,7 +193,7 @@ def _folders(name: str) -> list[str]:
     """Return an app's folder, and the copies of it that moves, restores and updates have left."""
     checkpoints = store.read_all(name)
     paths = {folder for item in checkpoints if not _is_spared(item) for folder in item.folders.values()}
-    if not any(map(_is_spared, checkpoints)):
+    if not any(map(_is_spared, checkpoints)) and not store.has_damaged_record(name):
         paths.add(os.path.realpath(naming.kept_of(name)))
     folders = [naming.folder_of(name), *outermost(paths)]
     return [folder for folder in folders if os.path.lexists(folder) or os.path.lexists(folder + files.DELETED)]

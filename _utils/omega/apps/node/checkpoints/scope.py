@@ -178,8 +178,8 @@ def _read_only_libraries(version: AppVersion) -> list[str]:
 def foreign_claims(app: str) -> list[Claim]:
     """Return where others write on this node: apps, containers, people through a file server, and the cluster."""
     claims = list(_of_containers(app))
-    for version in runtime.versions():
-        if version.name != app:
+    for name in runtime.app_names():
+        if name != app and (version := runtime.App(name).installed()):  # a damaged one may write anywhere
             claims += ownership.claims_of(version) + _external_volumes(version)
     for path, server in file_servers.shares().items():
         claims.append(Claim(path, "", LIBRARY, f"{server} {_SHARES_IT}"))

@@ -38,6 +38,11 @@ def read_all(name: str) -> list[Checkpoint]:
     return [item for item in _read(name) if _is_listed(item)]
 
 
+def has_damaged_record(name: str) -> bool:
+    """Return whether `naming.kept_of` may have data that `read_all` lacks."""
+    return len(glob.glob(f"{naming.kept_of(name)}/*.json")) > len(_read(name))
+
+
 def _is_listed(checkpoint: Checkpoint) -> bool:
     if checkpoint.kind in (BACKUP, ASIDE):  # their disks may be absent
         return bool(checkpoint.location)
@@ -251,7 +256,7 @@ def _require_disks(app: App, checkpoint: Checkpoint) -> None:
         if disk := runtime.absent_disk(tree.path, former_disk):
             raise Failure(f"the disk at {disk} is not mounted", f"connect it, then: sudo mount --mkdir {disk}")
         disk = mounts.mount_point(tree.path, mounted)
-        if disk != former_disk:
+        if checkpoint.mount_points and disk != former_disk:  # the first release recorded none
             cause = f"a disk has been mounted at {disk} since the checkpoint"
             raise Failure(cause, f"unmount it; or: rpiomega restore app {app.name}")
 
