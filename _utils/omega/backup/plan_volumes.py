@@ -82,7 +82,7 @@ def plan_volumes(draft: PlanDraft) -> None:
         elif problem := _volume_problem(volume, mode, facts, draft):
             draft.failed.append(FailedItem(_group_name(volume.name), mode, *problem))
         else:
-            ready.append(_ReadyVolume(volume, mode, (*warnings, *_location_warnings(volume, draft))))
+            ready.append(_ReadyVolume(volume, mode, (*warnings, *_location_warnings(volume, containers, draft))))
             if is_bind(volume.name):
                 draft.binds[volume.name] = volume.disk
     _add_volume_groups(ready, users, draft)
@@ -98,8 +98,10 @@ def select(plan: BackupPlan, volumes: Collection[str]) -> BackupPlan:
     )
 
 
-def _location_warnings(volume: Volume, draft: PlanDraft) -> list[str]:
+def _location_warnings(volume: Volume, users: tuple[Container, ...], draft: PlanDraft) -> list[str]:
     """Warn now about data that the restore of a node would refuse; see `destinations`."""
+    if any({APP_LABEL, dockerd.STACK_NAME} & user.labels.keys() for user in users):
+        return []  # the master's record of its deployment allows it
     path = volume_path(volume)
     named = (*draft.settings.volumes, *draft.settings.paths)
     if not (is_bind(volume.name) or bound_folder(volume.options)) or not is_system_location(path):

@@ -45,7 +45,7 @@ from omega.plans.facts import (
 )
 from rpiomega.actions import replication
 from rpiomega.actions.build import Builds
-from rpiomega.actions.deploy import origins, pins
+from rpiomega.actions.deploy import former_data, origins, pins
 from rpiomega.actions.deploy.cluster import SshCluster
 from rpiomega.actions.deploy.consent import PermissionRequest
 from rpiomega.actions.deploy.lock import DeploymentLock
@@ -181,6 +181,8 @@ class AppDeployment:
         facts = replace(facts, upload=functools.partial(send_files, self.session))
         facts = with_proposal(cluster, replace(facts, with_backup=not request.no_backup))
         facts = with_removed(cluster, facts)
+        if not request.original:  # an import brings its own data
+            former_data.confirm(cluster, facts, request.allow)
         if name_plan.needs_search:
             search = PortSearch(name_plan, self._with_routes, self.session.yes, self._read_taken_names)
             facts = replace(facts, name_search=search)

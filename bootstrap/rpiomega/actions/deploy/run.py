@@ -23,7 +23,7 @@ from omega.plans.base import Plan
 from omega.plans.facts import read_stack_images
 from omega.plans.stack import deploy_stack
 from rpiomega.actions.build import Builds, always_pulls
-from rpiomega.actions.deploy import app, listing, lock, pins, proxy, records
+from rpiomega.actions.deploy import app, deployed_files, listing, lock, pins, proxy, records
 from rpiomega.actions.deploy.app import DeployRequest
 from rpiomega.actions.deploy.cluster import SshCluster
 from rpiomega.actions.deploy.consent import PermissionRequest
@@ -45,15 +45,17 @@ def deploy(session: Session, project: Project, request: DeployRequest) -> bool:
     :return: False if the owner declines
     :raises BadInput: the project cannot run as it is, or lacks a permission
     :raises Refused: ``reserved_name``, ``other_kind``; ``not_deployed``: it was refused or rolled back; ``no_answer``:
-        a URL does not work; or as `Builds.run` and `lock.hold`
+        a URL does not work; or as `Builds.run`, `lock.hold` and `deployed_files.require_seen`
     """
     records.require_own(session, project.name)
     with lock.hold(session, project.name, request.timeout) as deployment_lock:
         if not request.ignore_missing:
             listing.require_complete(session, project)
+        digests = listing.file_digests(session, project)
+        deployed_files.require_seen(session, project.name, digests)
         deployment = prepare(session, project, request, deployment_lock)
         if deployment:
-            listing.mark_as_changed(session, project.name)
+            deployed_files.begin(session, project.name, digests)
             with _about(project):
                 deployment.run()
             listing.remember(session, project)
