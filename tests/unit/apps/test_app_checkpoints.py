@@ -6,6 +6,7 @@ import json
 import os
 import shutil
 import time
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -289,6 +290,13 @@ def test_a_checkpoint_lasts_its_days_whatever_follows_it(node, monkeypatch):
     assert not kept_of(UPDATE)
     storage.delete("shop")
     assert not os.listdir(layout.APP_DATA)
+
+
+def test_a_checkpoint_of_the_first_format_stays_because_it_may_be_from_before_a_rollback(node, monkeypatch):
+    update("old")
+    store.write(replace(store.find(node.app, update("new").checkpoint), release=0.0))
+    pass_days(monkeypatch, 400)
+    assert kept_of(UPDATE)
 
 
 @pytest.mark.parametrize("kind", [COPY, BACKUP])

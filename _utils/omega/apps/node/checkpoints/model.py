@@ -100,7 +100,8 @@ class Checkpoint:
         """The Unix time at which its node deletes it; None if it may have the only copy of a write."""
         if self.reason == INCOMING:  # the backup, or the node of the move, has it too
             return int(self.id) + LIFETIME
-        if self.reason == UPDATE:  # the app went on with this data
+        # The app went on with this data. Without a `release`, as in the first format, it may precede a rollback.
+        if self.reason == UPDATE and self.release:
             return self.created + LIFETIME
         return None
 
