@@ -14,7 +14,7 @@ from dataclasses import replace
 from omega.core import built_images, layout
 from omega.core.service_data import within
 from omega.network import wireguard
-from rpiomega.actions import cloud, replication, states
+from rpiomega.actions import cloud, pull_password, replication, states
 from rpiomega.actions.backup_access import KeyRevocation
 from rpiomega.actions.managers import connect_manager
 from rpiomega.actions.remove import entry_in_site_file, unreplicated_data
@@ -39,11 +39,13 @@ GUIDE = "`rpiomega help stolen-board`"
 MANAGER_SECRET_STATES = ("registry", "names.resolver", "names", "dashboard")
 # The files in layout.SECRETS that need nothing from the owner after a theft of the master. All others are reported.
 HANDLED_FILES = (
-    # rpiomega replaces these. The registry keeps its pull password, and admits only the nodes.
+    # rpiomega replaces these.
     *("backup/*", "consul/*", f"{layout.LOCAL_CA}/*", "registry/*"),
     # These have no secret.
     *(".lock", "*/.lock", "certificates/*.json", f"{wireguard.RECORDS}/*", built_images.ENABLED),
     layout.EVICTED.format("*"),
+    # This one opens nothing.
+    "revision.key",
 )
 # What the entries of layout.SECRETS are to the owner.
 DESCRIPTIONS = {
@@ -129,11 +131,12 @@ class Eviction:
             # Before the firewall: the demotion of one of two managers needs that manager's vote.
             title = "Remove the compromised board from the swarm, and revoke the join tokens"
             phases.append(Phase(title, self._evict, done=self._is_rotating))
-        if states.lists_nodes(site) and self.name not in site.nodes:
+        if self.name not in site.nodes:
             phases.append(Phase("Remove it from the firewalls", lambda: self._apply(states.ADMISSION)))
         phases.append(Phase("Rotate Consul's secrets, and restart its agents", self._rotate_consul))
         if site.swarm.enabled:
             phases.append(Phase("Publish a new join token; for a manager, rotate the swarm's CA", self._rotate_swarm))
+            phases.append(Phase("Replace the password for built images, if any", self._rotate_pull_password))
         if site.replication.size:  # last: until Consul has a new CA, the board can still keep its lease
             phases.append(Phase("Fail its replicated apps over", self._fail_over))
         return phases
@@ -308,6 +311,10 @@ class Eviction:
                 manager.call("swarm.rotate_ca", detach=True)
         except NodeError as error:
             self.problems.append(str(error))
+
+    def _rotate_pull_password(self) -> None:
+        problems = pull_password.rotate(self.session, lambda: self._apply("registry"))
+        self.problems += problems
 
     def _fail_over(self) -> None:
         try:

@@ -1,19 +1,26 @@
 """The eviction of a running, hostile worker from a real swarm and from a real Consul cluster."""
 
+import contextlib
+import json
+
 import docker
 import pytest
 import swarm_site
+import tiny_registry
 from consul_site import ConsulSite, refusal
 from consul_site import until as consul_until
 from dockerds import Dockerds, missing
 from swarm_site import Site
 
+from omega.apps.node.images import registry as node_registry
 from omega.consul import transfer
+from omega.core import built_images, dockerd
 from omega.docker import containers
 from omega.removal import node as removal_node
 from omega.swarm import removal
 from omega.swarm.api import Engine
 from omega.swarm.record import NODES, SwarmStore
+from rpiomega.node.steps.registry import renew_service_logins
 
 pytestmark = pytest.mark.skipif(bool(missing()), reason=missing() or "runs")
 consul, kv = swarm_site.consul, swarm_site.kv
@@ -49,6 +56,50 @@ def test_a_worker_that_lies_and_has_joined_twice_is_removed_from_the_swarm(consu
         second.client(60).swarm.leave(force=True)
         with pytest.raises(docker.errors.APIError):
             second.client(40).swarm.join([manager], token, advertise_addr=second.address)
+
+
+@pytest.mark.cluster
+def test_services_get_the_new_pull_password_without_a_restart(monkeypatch):
+    def set_password(password):
+        registry.passwords = dict.fromkeys(("web", "job", "waiting"), password)
+        monkeypatch.setattr(
+            node_registry, "own_logins", lambda: {registry.host: {"auth": tiny_registry.auth(password)}}
+        )
+
+    def create(name, seconds, **task):
+        registry.publish(name, Env=[f"NAME={name}"])
+        container = {"Image": f"{registry.host}/{name}:latest", "Command": ["/bin/sleep", seconds]}
+        spec = {"Name": name, "TaskTemplate": {"ContainerSpec": container, **task}}
+        headers = node_registry.auth_header(node_registry.own_logins()[registry.host])
+        client.api._raise_for_status(client.api._post_json(client.api._url("/services/create"), spec, headers=headers))
+
+    def tasks(name):
+        return {task["ID"]: task["Status"]["State"] for task in client.api.tasks({"service": name})}
+
+    dockerds = Dockerds(["pi1"])
+    daemon = dockerds["pi1"]
+    (daemon.root / "daemon.json").write_text(json.dumps({"insecure-registries": [f"{dockerds.subnet}.0/24"]}))
+    with dockerds:
+        client = daemon.client(40)
+        client.swarm.init(advertise_addr=daemon.address)
+        with contextlib.closing(tiny_registry.Registry(f"{dockerds.subnet}.1", client.version()["Arch"])) as registry:
+            monkeypatch.setitem(built_images.PORTS, "pull", registry.server_port)
+            monkeypatch.setattr(dockerd, "SOCKET", str(daemon.socket))
+            set_password("old")
+            create("web", "1000")
+            create("job", "0", RestartPolicy={"Condition": "none"})
+            create("waiting", "1000", Placement={"Constraints": ["node.labels.data==here"]})
+            swarm_site.until(
+                lambda: [*tasks("web").values(), *tasks("job").values()] == ["running", "complete"], 90, "tasks"
+            )
+            before = tasks("web"), tasks("job")
+
+            set_password("new")
+            renew_service_logins()
+            engine = Engine(daemon.base_url)
+            engine.update_node(engine.local().node_id, lambda spec: {**spec, "Labels": {"data": "here"}})
+            swarm_site.until(lambda: "running" in tasks("waiting").values(), 90, "a pull with the new password")
+            assert (tasks("web"), tasks("job")) == before
 
 
 def test_a_running_agent_loses_its_token_and_never_learns_the_new_gossip_key(states, monkeypatch):

@@ -17,7 +17,7 @@ from omega.secrets.store import Store
 from omega.swarm import removal
 from omega.swarm.api import SwarmEntry, SwarmError
 from omega.swarm.record import SwarmMembership as Published
-from rpiomega.actions import replication
+from rpiomega.actions import pull_password, replication
 from rpiomega.actions.replace.run import Replacement, ReplaceRequest
 from rpiomega.cloud import driver
 from rpiomega.cloud.driver import CloudError, Instance
@@ -27,6 +27,7 @@ from rpiomega.node.steps.eviction import BlockNode, WriteEviction, read_eviction
 from rpiomega.node.steps.keys import DeleteKey, RotateSessionKey
 from rpiomega.node.steps.master_restore import MasterFile
 from rpiomega.node.steps.membership import Membership, read_membership
+from rpiomega.node.steps.registry import delete_pull_password, renew_service_logins
 from rpiomega.node.steps.services import is_swarm_manager
 from rpiomega.node.steps.site_files import SiteFiles
 from rpiomega.remote import reach
@@ -95,6 +96,7 @@ def cluster(tmp_path, monkeypatch):
         read_membership: membership,
         SiteFiles: lambda _, step: setattr(fake, "served", step.site),
         BlockNode: None,
+        delete_pull_password: False,
         read_eviction: lambda *_: fake.record,
         WriteEviction: lambda _, step: setattr(fake, "record", step.from_json(step.to_json()).record),
         "state.apply": apply_states,
@@ -128,6 +130,16 @@ def test_new_secrets_are_created_only_after_the_node_has_lost_their_channels(clu
     assert cluster.served == site_file.read_text()
     for item in ("secret pw", "config c", "photos.key", "db: v"):
         assert item in done.output
+
+
+def test_the_password_for_built_images_is_replaced_once_the_node_gets_no_task(cluster, site_file, monkeypatch):
+    cluster.answers[delete_pull_password] = lambda *_: cluster.changes.append("delete") or True
+    cluster.answers[renew_service_logins] = lambda *_: cluster.changes.append("services")
+    monkeypatch.setattr(pull_password, "renew_apps", lambda _: ["shop did not get it"])
+    done = evict(site_file, "--yes")
+    last = [change.split(" on ")[0] for change in cluster.changes[-5:]]
+    assert last == ["swarm.rotate_tokens", "delete", "registry", "registry", "services"]
+    assert done.exit_code == 1 and "shop did not get it" in done.output
 
 
 def test_an_app_that_has_failed_over_is_not_reported_as_lost(cluster, site_file, monkeypatch):

@@ -19,7 +19,7 @@ from omega.swarm.stack.run import with_platforms
 from rpiomega.apps import context
 from rpiomega.errors import BadInput
 from rpiomega.node.board import Board
-from rpiomega.node.steps.registry import REPOSITORIES, CollectImages, EnableRegistry
+from rpiomega.node.steps.registry import REPOSITORIES, CollectImages, EnableRegistry, delete_pull_password
 
 SITE = {
     "nodes": {
@@ -78,19 +78,22 @@ def test_only_managers_get_logins_and_only_after_the_first_build(tmp_path):
 
 
 @pytest.mark.parametrize("manager", [False, True])
-def test_the_eviction_of_a_manager_replaces_all_secrets_but_the_pull_password(tmp_path, monkeypatch, manager):
+def test_an_eviction_replaces_the_pull_password_and_that_of_a_manager_all_secrets(tmp_path, monkeypatch, manager):
     def secrets():
         master = store.registry_for(SITE, "master")
         return {**master.pop("passwords"), **master}
 
     monkeypatch.setattr(removal_node.transfer, "export_keys", mock.Mock())
-    store = Store(tmp_path)
+    board = Board(str(tmp_path))
+    store = Store(board.path(layout.SECRETS))
     store.consul_for(SITE, "master")
-    (tmp_path / built_images.ENABLED).touch()
+    assert not delete_pull_password(board)
+    (store.root / built_images.ENABLED).touch()
     before = secrets()
-    removal_node.rotate_secrets(mock.Mock(), manager, str(tmp_path))
+    removal_node.rotate_secrets(mock.Mock(), manager, str(store.root))
+    assert delete_pull_password(board)
     changed = {name for name, value in secrets().items() if value != before[name]}
-    assert changed == ({"push", "ca", "cert", "key"} if manager else set())
+    assert changed == ({"pull", "push", "ca", "cert", "key"} if manager else {"pull"})
 
 
 def test_the_registry_is_backed_up_unless_it_is_excluded():

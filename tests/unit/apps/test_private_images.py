@@ -24,7 +24,7 @@ def is_removed(monkeypatch, tmp_path):
 
     def prune(installed=(), copies=(), names=(), refusal="unauthorized", days=0):
         def request(*_, headers):
-            if headers != registry._header(version(OLD).logins["ghcr.io"]):
+            if headers != registry.auth_header(version(OLD).logins["ghcr.io"]):
                 return local_api.Response(500, "", {"message": refusal})
             return local_api.Response(200, "", {"Descriptor": {"digest": "sha256:1"}})
 

@@ -1,15 +1,21 @@
-"""The registry for built images, on the master."""
+"""The registry for built images. Everything except `renew_service_logins` runs on the master."""
 
 from __future__ import annotations
 
+import functools
 import time
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
+from omega.apps.node import runtime
 from omega.apps.node.checkpoints.model import LIFETIME
-from omega.core import built_images, formats, layout
+from omega.apps.node.images import registry
+from omega.core import built_images, dockerd, formats, image_names, layout, local_api, swarm_conflicts
 from omega.core.files import discard_tree, remove_tree
 from rpiomega.node import files
+from rpiomega.node.board import Board
+from rpiomega.node.errors import StepError
 from rpiomega.node.step import Diff, Step
 
 # The storage layout is documented in registry/storage/paths.go of github.com/distribution/distribution.
@@ -18,6 +24,7 @@ READY = f"{built_images.STORAGE}/ready"  # the state `registry` has been applied
 HISTORY = f"{built_images.STORAGE}/deployed/{{}}.json"  # of a stack: {service: [current tag, earlier tags]}
 PUSH_UNIT = "rpiomega-registry@push"
 COLLECT_TIMEOUT = 1800  # seconds
+UPDATE_TIMEOUT = 60
 
 
 @dataclass
@@ -110,6 +117,45 @@ class CollectImages(Step[None]):
             if tag.name not in kept and not is_newer:
                 expired.append(tag)
         return expired
+
+
+def delete_pull_password(board: Board) -> bool:
+    """Delete the pull password, so that the next pillar has a new one. Return whether the cluster has a registry."""
+    remove_tree(board.path(f"{layout.SECRETS}/registry/pull.password"))
+    return board.exists(f"{layout.SECRETS}/{built_images.ENABLED}")
+
+
+def renew_service_logins() -> None:
+    """On a manager: give its login to the services that have a built image. Swarm restarts no running task for that."""
+    tasks = runtime.engine("GET", "/tasks")
+    for service in runtime.engine("GET", "/services"):
+        own_tasks = [task for task in tasks if task["ServiceID"] == service["ID"]]
+        if image_names.is_built(_image_of(service)) and not _has_finished(own_tasks):
+            swarm_conflicts.retry(functools.partial(_send_login, service["ID"]))
+
+
+def _image_of(service: dict[str, Any]) -> str:
+    return str(service["Spec"]["TaskTemplate"].get("ContainerSpec", {}).get("Image", ""))
+
+
+def _has_finished(tasks: list[dict[str, Any]]) -> bool:
+    """Return whether a service is a job, which an update would run again. Its next deployment sends the login."""
+    if any(task["DesiredState"] in ("ready", "running") for task in tasks):
+        return False
+    return any("complete" in (task["Status"]["State"], task["DesiredState"]) for task in tasks)
+
+
+def _send_login(service_id: str) -> None:
+    service = runtime.engine("GET", f"/services/{service_id}")
+    name = service["Spec"]["Name"]
+    login = registry.own_logins().get(image_names.login_key(_image_of(service)))
+    if not login:
+        raise StepError(f"this manager has no login for the image of {name}", "rpiomega apply")
+    path = f"/services/{service_id}/update?version={service['Version']['Index']}"
+    headers = registry.auth_header(login)
+    response = local_api.request(dockerd.SOCKET, "POST", path, UPDATE_TIMEOUT, service["Spec"], headers=headers)
+    if response.status >= 400:
+        raise StepError(f"Docker did not update {name}: {response.message}", "rpiomega status")
 
 
 def _pushed(tag: Path) -> int:

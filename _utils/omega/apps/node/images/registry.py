@@ -39,7 +39,7 @@ def read_manifest(image: str, stored: dict[str, Any]) -> Manifest:
     def request(login: dict[str, Any]) -> Any:
         path = f"/distribution/{quote(image)}/json"
         try:
-            response = local_api.request(dockerd.SOCKET, "GET", path, TIMEOUT, headers=_header(login))
+            response = local_api.request(dockerd.SOCKET, "GET", path, TIMEOUT, headers=auth_header(login))
         except ConnectionError as error:
             raise RegistryError(RegistryProblem(registry_errors.OTHER, f"Docker does not respond: {error}")) from None
         if response.status >= 400:
@@ -55,7 +55,7 @@ def pull(image: str, stored: dict[str, Any], platform: str, sleep: Callable[[flo
     """Pull an image, as `image_pull.pull` does. `stored`: as `AppVersion.logins`. Raise RegistryError."""
 
     def request(login: dict[str, Any]) -> None:
-        if error := image_pull.pull(image, platform, _header(login), sleep):
+        if error := image_pull.pull(image, platform, auth_header(login), sleep):
             raise RegistryError(registry_errors.classify(error, image, bool(login)))
 
     _with_logins(image, stored, request)
@@ -91,5 +91,6 @@ def _with_logins(image: str, stored: dict[str, Any], request: Callable[[dict[str
     raise refusals[0]
 
 
-def _header(login: dict[str, Any]) -> dict[str, str]:
+def auth_header(login: dict[str, Any]) -> dict[str, str]:
+    """Return the header that passes an entry of `auths` to the engine."""
     return {"X-Registry-Auth": base64.urlsafe_b64encode(json.dumps(auth_config(login)).encode()).decode()}
