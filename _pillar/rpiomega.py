@@ -30,7 +30,8 @@ if sys.path[0] != (_UTILS := os.path.join(os.path.dirname(os.path.dirname(os.pat
 from salt.exceptions import SaltRenderError
 
 from omega.apps.records import record_store
-from omega.core import layout, package
+from omega.core import layout, package, revisions
+from omega.formula import digests
 from omega.network import wireguard
 from omega.secrets import store as secrets_store
 from omega.site import check, file
@@ -48,9 +49,10 @@ def ext_pillar(minion_id, pillar, secrets=layout.SECRETS, masters_site="", archi
     :param secrets: directory of the secret store, accessible only to its owner
     :param masters_site: for masterless runs, the path of a master's site file; the run is refused if this file exists
     :param archives: a directory in ``file_roots`` that the master can write to, for `omega.core.package`
-    :return: ``rpiomega_secrets``, ``rpiomega_package`` (a `PackageVersion`) and ``rpiomega_deputy`` (the monitoring
-        node's deputy, or ""); ``{}`` for an unknown minion. With remote nodes in the tunnel also ``rpiomega`` (their
-        addresses) and ``rpiomega_wireguard`` (the minion's configuration)
+    :return: ``rpiomega_secrets``, ``rpiomega_package`` (a `PackageVersion`), ``rpiomega_revisions`` (a `Revision` for
+        each topic) and ``rpiomega_deputy`` (the monitoring node's deputy, or ""); ``{}`` for an unknown minion. With
+        remote nodes in the tunnel also ``rpiomega`` (their addresses) and ``rpiomega_wireguard`` (the minion's
+        configuration)
     :raises SaltRenderError: the site file is missing or invalid (one line per problem), or the node was evicted
     """
     if masters_site and os.path.exists(masters_site):
@@ -75,9 +77,11 @@ def ext_pillar(minion_id, pillar, secrets=layout.SECRETS, masters_site="", archi
     if os.path.exists(os.path.join(secrets, layout.EVICTED.format(minion_id))):
         raise SaltRenderError(f"{minion_id} was evicted: connect a blank board, and run `rpiomega replace {minion_id}`")
     roots = (__opts__.get("file_roots") or {}).get("base") or []
+    version = package.publish(FORMULA, roots, archives)
     result = {
         "rpiomega_secrets": _node_secrets(site, minion_id, secrets),
-        "rpiomega_package": dataclasses.asdict(package.publish(FORMULA, roots, archives)),
+        "rpiomega_package": dataclasses.asdict(version),
+        "rpiomega_revisions": _revisions(site, secrets, version),
         "rpiomega_deputy": site_nodes.monitoring_deputy(site),
     }
     if connected:
@@ -104,6 +108,8 @@ def _node_secrets(site, minion_id, secrets):
         node_secrets["stacks"] = records
     if apps := record_store.apps_on(records, minion_id):
         node_secrets["apps"] = apps
+    if host_data := record_store.former_host_data(secrets, records, minion_id):
+        node_secrets["former_host_data"] = host_data
     if "manager" in site_nodes.roles(site, minion_id) and (apps := record_store.replicated_apps(records)):
         node_secrets["replicated_apps"] = apps
     if minion_id in (site_nodes.monitoring_node(site), site_nodes.monitoring_deputy(site)):
@@ -111,6 +117,22 @@ def _node_secrets(site, minion_id, secrets):
     if site_nodes.master(site) == minion_id:
         node_secrets.update(store.consul_management(site))
     return node_secrets
+
+
+def _revisions(site, secrets, version):
+    """Return {topic: its `Revision` as a dict}, which is the same for all nodes."""
+    store = secrets_store.Store(secrets)
+    key = store.revision_key()
+    hand_written = [os.path.join(secrets, name) for name in ("b2", "monitoring")]
+    folders = [*digests.state_folders(FORMULA), layout.SITE_FOLDER, *hand_written]
+    managers = [name for name in site_nodes.nodes(site) if "manager" in site_nodes.roles(site, name)]
+    page_secrets = store.dashboard_for(site, managers[0]) if managers else None
+    topics = {
+        revisions.STATES: digests.of_states(site, version, folders, key),
+        revisions.PAGE: digests.of_page(site, page_secrets, key),
+        revisions.MEMBERS: digests.of_members(site, os.path.join(__opts__["pki_dir"], "minions")),
+    }
+    return {topic: dataclasses.asdict(revision) for topic, revision in topics.items()}
 
 
 def _load_site(folder):

@@ -64,6 +64,7 @@ base:
     - names
     - dashboard
     {% endif %}
+    - catch_up
     - acme
     - backup
     - monitoring
@@ -76,3 +77,4 @@ base:
     {% endif %}
     - repo
     {% endif %}
+    - catch_up.applied

@@ -3,6 +3,7 @@
     See docs/how-to/reset.md. -#}
 include:
   - swarm.clean
+  - catch_up.clean
   - updates.clean
   - replication.clean
   - apps.clean

@@ -114,3 +114,14 @@ dashboard.page:
 include:
   - dashboard.clean
 {% endif %}
+
+{#- Also on a master without the page: a manager that returns asks it whether its password is still valid. #}
+{% if opts.file_client != 'local' %}
+dashboard.revision:
+  revision.recorded:
+    - name: page
+    {%- if omega.ingress.address and is_manager %}
+    - require:
+      - systemd_unit: dashboard.page
+    {%- endif %}
+{% endif %}

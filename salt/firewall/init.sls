@@ -26,6 +26,13 @@
 {% for name in grains.get('ip4_interfaces', {}) | sort if name | regex_match('(br-(?![0-9a-f]{12}$))') %}
 {% do other_bridges.append(name) %}
 {% endfor %}
+{% set addresses = omega.get('nodes', {}).values() | map(attribute='address') | list %}
+{#- Read as text, so that a damaged record cannot stop the apply that repairs it. #}
+{% set record = salt['file.read'](omega.catch_up.record) if salt['file.file_exists'](omega.catch_up.record) else '' %}
+{% set known = record | regex_search('"addresses": .((?:"[0-9.]+"(?:, )?)+)') %}
+{% set former_nodes = known[0].replace('"', '').split(', ') | reject('in', addresses) | list if known else [] %}
+{% set private_ipv6 = ['fc00::/7', 'fe80::/10'] %}
+{% for network in omega.ingress.private_networks if ':' in network %}{% do private_ipv6.append(network) %}{% endfor %}
 {% set managers = [] %}
 {% for entry in omega.get('nodes', {}).values() if 'manager' in entry.get('roles', []) %}
 {% do managers.append(entry.address) %}
@@ -54,7 +61,11 @@ firewall.ruleset:
     - context:
         firewall: {{ firewall | json }}
         remote: {{ remote | json }}
-        addresses: {{ omega.get('nodes', {}).values() | map(attribute='address') | list | json }}
+        addresses: {{ addresses | json }}
+        former_nodes: {{ former_nodes | json }}
+        revisions_port: {{ omega.catch_up.port }}
+        ssh_port: {{ omega.users.port }}
+        private_ipv6: {{ private_ipv6 | json }}
         is_master: {{ ('master' in roles) | json }}
         master_address: {{ master.get('address', '') | json }}
         master_ports: {{ master_ports | json }}
@@ -76,17 +87,19 @@ firewall.ruleset:
         other_bridges: {{ other_bridges | json }}
     - makedirs: True
 
-{#- Loads the file on every run and compares the result. This also repairs a table that was flushed or edited. #}
+{#- Loads the file on every run and compares the result, without the set that packets fill. This also repairs a table
+    that was flushed or edited. #}
 firewall.table:
   cmd.run:
     - name: |
-        before=$(nft list table inet rpiomega 2>&1)
+        rules() { nft list table inet rpiomega 2>&1 | sed '/set own_prefixes/,/^.}/d'; }
+        before=$(rules)
         if ! nft --file {{ ruleset }}; then
             echo "{{ grains['id'] }} cannot load {{ ruleset }}: reboot if the kernel was updated;" \
                 "for a kernel without nf_tables, set firewall.enabled to false in the site file" >&2
             exit 1
         fi
-        [ "$before" = "$(nft list table inet rpiomega)" ] || echo "changed=yes comment='Loaded {{ ruleset }}'"
+        [ "$before" = "$(rules)" ] || echo "changed=yes comment='Loaded {{ ruleset }}'"
     - shell: /bin/sh
     - stateful:
       - test_name: nft list table inet rpiomega >/dev/null 2>&1 || echo "changed=yes comment='Would load {{ ruleset }}'"
@@ -142,4 +155,15 @@ firewall.service:
 {% elif salt['file.file_exists'](ruleset) %}
 include:
   - firewall.clean
+{% endif %}
+
+{#- Also without a firewall: a board that was removed learns that from this record. See salt/catch_up. #}
+{% if opts.file_client != 'local' %}
+firewall.members:
+  revision.recorded:
+    - name: members
+    {%- if omega.firewall.enabled %}
+    - require:
+      - cmd: firewall.table
+    {%- endif %}
 {% endif %}

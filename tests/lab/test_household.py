@@ -10,6 +10,7 @@ import json
 import re
 import socket
 import struct
+import subprocess
 import time
 import urllib.parse
 
@@ -283,6 +284,36 @@ def test_the_page_and_one_alert_outlast_the_monitoring_node(cluster, tmp_path):
         assert cluster.last_heartbeat() <= cut
     resolved = f"Resolved: {alert['title']}"
     cluster.wait(resolved, lambda: resolved in [message["title"] for message in cluster.phone.take_messages()], 180)
+
+
+def test_a_manager_that_was_off_serves_nothing_revoked_and_catches_up(cluster, tmp_path):
+    def page_status(password):
+        """Ask THIRD's own server, whichever manager has the ingress address."""
+        url = f"http://{cluster.lab.node_address(THIRD)}:5495/"
+        return cluster.on(THIRD, f"curl -so /dev/null -w '%{{http_code}}' -u :{password} -H 'Host: {host}' {url}")
+
+    def behind():
+        findings = json.loads(cluster.rpiomega("status", "--json").stdout)["findings"]
+        return [finding["node"] for finding in findings if finding["check"] == "missed-apply"]
+
+    host, old_password = f"{cluster.lab.name}.local", cluster.password
+    subprocess.run(["ssh-keygen", "-qt", "ed25519", "-N", "", "-C", "lost", "-f", tmp_path / "key"], check=True)
+    key = (tmp_path / "key.pub").read_text().strip()
+    cluster.on(THIRD, f"echo '{key}' >> /home/pi/.ssh/authorized_keys; sync")
+    cluster.on(THIRD, "systemctl disable rpiomega-catch-up.timer; sync")  # so that the test sees the time in between
+    with cluster.powered_off(THIRD):
+        cluster.password = "a-new-password"
+        cluster.on(MASTER, f"echo {cluster.password} > {layout.SECRETS}/{layout.DASHBOARD_PASSWORD}")
+        users = yaml.safe_load(cluster.lab.site_file.read_text())["rpiomega"]["users"]
+        cluster.edit_site(users={**users, "revoked_keys": [key]})
+        cluster.rpiomega("apply", *cluster.others(THIRD))
+    assert key not in cluster.on(THIRD, "cat /home/pi/.ssh/authorized_keys")
+    assert page_status(old_password) == "503"
+    assert behind() == [THIRD]
+
+    cluster.on(THIRD, "systemctl start rpiomega-catch-up.timer")
+    cluster.wait(f"{THIRD} to catch up", lambda: not behind(), 600)
+    assert [page_status(old_password), page_status(cluster.password)] == ["401", "200"]
 
 
 def test_a_history_from_the_future_fails_the_checks_until_it_is_set_aside(cluster):

@@ -56,6 +56,15 @@ def assert_healthy(cluster):
     assert " 0 changed, 0 failed" in cluster.must("apply")
 
 
+def apps_start_after_a_boot(cluster, node):
+    """Boot a node, and return whether the household runs on it once the node has decided."""
+    with cluster.powered_off(node):
+        pass
+    has_ended = "systemctl show rpiomega-autostart -P ExecMainExitTimestamp"
+    cluster.wait("the decision about its apps", lambda: cluster.on(node, has_ended).strip())
+    return bool(cluster.on(node, f"docker ps -q --filter label=com.docker.compose.project={household.APP}"))
+
+
 def test_a_worker_that_keeps_running(cluster):
     still_valid, site = steal(cluster, WORKER), cluster.lab.site_file.read_text()
     before_the_theft = cluster.on(MASTER, "date -u +%FT%TZ").strip()
@@ -74,6 +83,8 @@ def test_a_worker_that_keeps_running(cluster):
     assert cluster.on(WORKER, search, check=False) == ""
     connect = f"timeout 5 bash -c '</dev/tcp/{cluster.lab.node_address(MASTER)}/4506' && echo open"
     assert cluster.on(WORKER, connect, check=False) == ""
+
+    assert not apps_start_after_a_boot(cluster, WORKER)
 
     cluster.lab.site_file.write_text(site)
     cluster.must("bootstrap", MASTER)

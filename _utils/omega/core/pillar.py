@@ -8,6 +8,7 @@ from typing import Any
 # A pillar override that leaves out the owner's states and pillar, so that an error in them blocks nothing.
 # _pillar/rpiomega_site.py reads it.
 OURS_ONLY = {"rpiomega_only": True}
+CATCHING_UP = "rpiomega_catching_up"  # a key of the override with which `omega.formula.catch_up` applies the states
 
 
 def site(pillar: Mapping[str, Any] | None) -> dict[str, Any]:

@@ -8,6 +8,7 @@ The directory is ``/etc/rpiomega/secrets`` by default::
       consul/nodes/<name>/token  cert.pem  key.pem
       local-ca/                  the CA for .local names: root.pem, and the intermediate's cert.pem and key.pem
       registry/                  the CA, certificate and passwords of the registry for built images
+      revision.key               the key of the digests in omega.core.revisions
       b2/<file>                  written by the owner
       acme/<provider>            the DNS provider's credentials, from `rpiomega certificate`
       monitoring/<file>          the secrets of the alert receivers, written by the owner
@@ -157,9 +158,16 @@ class Store:
             return None
         # Derived from a key that only the managers have, and that the eviction of a manager replaces.
         session_key = hmac.new(authority["key"].encode(), b"dashboard sessions", "sha256").hexdigest()
+        if site["ingress"].get("dashboard") == "public":
+            return {"password": "", "session_key": session_key}
         with self.locked():
             password = self._read_or_create(layout.DASHBOARD_PASSWORD, _password).decode()
         return {"password": password, "session_key": session_key}
+
+    def revision_key(self) -> bytes:
+        """Return the key of the digests in `omega.core.revisions`, which no node gets."""
+        with self.locked():
+            return self._read_or_create("revision.key", _uuid)
 
     def delete_local_ca(self) -> None:
         """Delete the CA for .local names, so that a new CA is generated."""
@@ -253,7 +261,7 @@ class Store:
         """
         Delete the registry's push password, CA and certificate, so that they are generated again.
 
-        The pull password is kept: Swarm has stored it in the services, which could no longer start on other nodes.
+        The services and apps have copies of the pull password, so `rpiomega.actions.pull_password` replaces that.
         """
         with self.locked():
             for name in ("push.password", "server", "ca.pem", "ca-key.pem"):
@@ -324,10 +332,18 @@ class Store:
         return public_path.read_bytes(), private_path.read_bytes()
 
     def _read_or_create(self, name: str, generate: Callable[[], bytes]) -> bytes:
+        """Return a secret, without an editor's byte-order mark. Raise Failure if its file has none."""
         path = self.root / name
         if not path.exists():
             _write(path, generate())
-        return path.read_bytes().strip()
+        hint = "write the secret into it, or delete it to have a new one generated; then run `rpiomega apply`"
+        try:
+            secret = path.read_bytes().decode("utf-8-sig").strip()
+        except UnicodeDecodeError:
+            raise Failure(f"{path} on the master is not UTF-8 text", hint) from None
+        if not secret:
+            raise Failure(f"{path} on the master is empty", hint)
+        return secret.encode()
 
 
 def _docker_login(registry: str, user: str, password: str) -> dict[str, Any]:

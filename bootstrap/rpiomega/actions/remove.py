@@ -207,7 +207,7 @@ class Removal:
         phases.append(
             Phase("Revoke its Consul token and secrets", self._revoke_consul, done=lambda: not self.facts.in_consul)
         )
-        if states.lists_nodes(self.site) and not self.request.reset:
+        if not self.request.reset:
             title = "Remove its address from the other nodes' firewalls"
             phases.append(Phase(title, self._update_firewalls, done=lambda: self.facts.removed))
         return [*phases, Phase("Delete its Salt key", self._delete_key, done=lambda: not self.facts.has_key)]

@@ -18,14 +18,14 @@ from rpiomega.remote import boundary, report, titles
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.node import Node
 from rpiomega.remote.session import Session
-from rpiomega.site import Site, salt_folders
+from rpiomega.site import salt_folders
 
 TIMEOUT = 4 * 3600.0  # seconds; a last resort, because each state has its own timeouts
 # A number makes Salt wait for up to that many other state runs. With True, Salt 3008 queues the job and returns.
 QUEUE = 10
 # Syncs outdated modules. The highstate begins with this SLS; a run of named states has to include it.
 SYNC_MODULES = "rpiomega.modules"
-# The states that decide which nodes may connect, and which are scraped and shown.
+# The states that decide which nodes may connect, which are scraped and shown, and which learn that they were removed.
 ADMISSION = "firewall,wireguard,monitoring,dashboard,backup.server"
 # The comment of a state that did not run (salt/state.py, call_chunk).
 REQUISITE_FAILED = "One or more requisite failed"
@@ -231,8 +231,3 @@ def print_result(session: Session, runs: dict[str, StateRun], started: float, ch
     session.say(*lines(runs, session.dry_run, changes), f"{totals}; logs: {session.log_folder}")
     if failed_nodes(runs):
         raise ChecksFailed
-
-
-def lists_nodes(site: Site) -> bool:
-    """Return whether the states of ADMISSION have to run after a node has left."""
-    return bool(site.firewall.enabled or site.monitoring_node or site.ingress.address or site.backup_node)

@@ -34,7 +34,8 @@ class Firewall(Section):
     def allows(self, address: str, port: str) -> bool:
         """Return whether an IP address that is not a node's may connect to a port such as ``22/tcp``.
 
-        This mirrors salt/firewall/files/ruleset.nft, except for the cluster's own ports.
+        This mirrors salt/firewall/files/ruleset.nft, except for the cluster's own ports, and for IPv6 clients
+        outside the home network, which without an entry reach only SSH.
         """
         networks = self.allow.get(port, self.allow.get("default"))
         return networks is None or self.trusts(address) or _within(address, [*networks, "127.0.0.0/8", "::1"])

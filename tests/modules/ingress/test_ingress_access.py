@@ -18,7 +18,7 @@ import formula_minion
 import pytest
 import salt.loader
 
-from omega.core import routes
+from omega.core import revisions, routes
 from omega.core.polling import until
 from omega.names.daemon import fallback_routers
 from omega.swarm.stack.routing import Routing
@@ -33,8 +33,9 @@ HOME = "192.168.1.50"
 HOME_IPV6 = "2001:db8:0:1::50"
 INTERNET = "198.18.1.50"
 INTERNET_IPV6 = "2001:db8:0:2::50"
+NEIGHBOUR = "100.64.0.2"  # another customer behind carrier-grade NAT
 DOCKER_BRIDGE = "172.18.0.1"
-PRIVATE = [HOME, DOCKER_BRIDGE, "10.8.0.2", "100.64.0.2", "fd00:8::2"]
+PRIVATE = [HOME, DOCKER_BRIDGE, "10.8.0.2", "fd00:8::2"]
 PRIVATE_IPV4 = PRIVATE[:-1]
 SITE = {
     "cluster": "home",
@@ -118,7 +119,7 @@ def network():
     network = Network()
     addresses = {
         network.node: [NODE, INGRESS, NODE_IPV6],
-        network.clients: [*PRIVATE, HOME_IPV6, INTERNET, INTERNET_IPV6],
+        network.clients: [*PRIVATE, HOME_IPV6, INTERNET, INTERNET_IPV6, NEIGHBOUR],
     }
     with contextlib.ExitStack() as cleanup:
         for name in addresses:
@@ -225,7 +226,8 @@ def traefik(network, render, tmp_path_factory):
 
 @pytest.mark.parametrize("name", ["vault", "sensor", "blog", "manual", "stream", "home", "down"])
 def test_a_route_answers_only_private_clients(traefik, name):
-    expected = dict.fromkeys(PRIVATE, 503 if name == "down" else 200) | {INTERNET: 403, INTERNET_IPV6: 403}
+    expected = dict.fromkeys(PRIVATE, 503 if name == "down" else 200)
+    expected |= dict.fromkeys([INTERNET, INTERNET_IPV6, NEIGHBOUR], 403)
     assert {client: traefik.status(client, f"https://{name}.local") for client in expected} == expected
 
 
@@ -289,6 +291,47 @@ def test_only_the_ingress_address_leads_to_traefik(traefik, render, rule, reache
                 assert direct[0] == NO_RESPONSE
     finally:
         subprocess.run(traefik.on_node("nft", "flush", "ruleset"), check=True)
+
+
+@contextlib.contextmanager
+def firewall(network, render, **settings):
+    """Load the node's ruleset for these settings, or for this context of its template."""
+    context = settings.pop("context", {})
+    states, functions = render(firewall=settings)
+    template = (formula_minion.ROOT / "salt/firewall/files/ruleset.nft").read_text()
+    context = states["firewall.ruleset"]["context"] | context
+    ruleset = functions["file.apply_template_on_contents"](template, "jinja", context, None, "base")
+    subprocess.run(network.on_node("nft", "--file", "-"), input=ruleset, text=True, check=True)
+    try:
+        yield
+    finally:
+        subprocess.run(network.on_node("nft", "flush", "ruleset"), check=True)
+
+
+def reaching(network, port, clients):
+    """Return those clients to which a port of the node answers. The first client must be one of them."""
+    with running(network.on_node(sys.executable, "-m", "http.server", str(port), "--bind", "::")):
+        url = f"http://node:{port}/absent"
+        until(lambda: network.status(clients[0], url), 30, "the server")
+        return [client for client in clients if network.status(client, url, "--connect-timeout", "0.5")]
+
+
+@pytest.mark.skipif(not shutil.which("nft"), reason="nftables is not installed")
+@pytest.mark.parametrize(
+    ("allow", "is_public"), [({}, False), ({"9000/tcp": ["::/0"]}, False), ({"8080/tcp": ["::/0"]}, True)]
+)
+def test_a_published_port_answers_the_internet_over_ipv6_only_if_it_is_named(network, render, allow, is_public):
+    at_home = [HOME_IPV6, "fd00:8::2"]
+    with firewall(network, render, allow=allow):
+        reached_by = reaching(network, 8080, [*at_home, INTERNET_IPV6])
+    assert reached_by == ([*at_home, INTERNET_IPV6] if is_public else at_home)
+
+
+@pytest.mark.skipif(not shutil.which("nft"), reason="nftables is not installed")
+@pytest.mark.parametrize("allow", [{}, {"default": []}])
+def test_a_former_node_but_no_other_device_may_ask_whether_it_was_removed(network, render, allow):
+    with firewall(network, render, allow=allow, context={"former_nodes": [HOME]}):
+        assert reaching(network, revisions.PORT, [HOME, "10.8.0.2"]) == [HOME]
 
 
 def test_without_the_firewall_only_the_nodes_network_and_listed_networks_are_private(render):

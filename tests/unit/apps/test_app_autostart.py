@@ -10,7 +10,7 @@ from simulated_docker import SimulatedNode, version_of
 from omega.apps import naming
 from omega.apps.node import assignment, autostart, control, departure, journal, recovery, release, supervisor, watcher
 from omega.apps.node.release import ReleaseOptions
-from omega.core import consul_agent, dockerd, files, layout, local_api
+from omega.core import consul_agent, dockerd, files, layout, local_api, revisions
 
 LATE = 3 * autostart.GRACE_PERIOD
 
@@ -33,6 +33,8 @@ class Boot:
         clock = SimpleNamespace(monotonic=lambda: self.now, sleep=self._sleep)
         monkeypatch.setattr(autostart, "time", clock)
         monkeypatch.setattr(supervisor, "time", clock)
+        monkeypatch.setattr(assignment, "time", clock)
+        assignment._was_board_removed.cache_clear()
         monkeypatch.setattr(supervisor.signal, "signal", lambda *_: None)
         monkeypatch.setattr(local_api, "request", self._request)
         monkeypatch.setattr(dockerd, "is_running", lambda: True)
@@ -99,6 +101,25 @@ def test_an_app_starts_if_nobody_knows_better_and_a_supervisor_takes_it_over(boo
     assert boot.node.running == {"db", "old"}
     boot.supervise()
     assert boot.node.starts == ["db", "old"]
+
+
+@pytest.mark.parametrize("is_told_late", [False, True])
+def test_a_board_that_was_removed_does_not_run_its_old_apps(boot, monkeypatch, is_told_late):
+    def members(time, *names):
+        return revisions.Applied("pi1", revisions={"members": revisions.Revision(time, dict.fromkeys(names, "key"))})
+
+    answers = []
+    monkeypatch.setattr(revisions, "read", lambda: members(1, "pi1", "pi2"))
+    monkeypatch.setattr(revisions, "ask_peers", lambda _: answers)
+    boot.cut_power()
+    if is_told_late:
+        boot.run(lambda: answers.append(members(2, "pi2")))
+    else:
+        answers.append(members(2, "pi2"))
+        boot.run()
+    assignment._was_board_removed.cache_clear()
+    assert bool(boot.node.starts) == is_told_late
+    assert not boot.node.running and not assignment.is_remembered("shop")
 
 
 def test_a_supervisor_that_comes_in_time_starts_the_app_alone(boot):

@@ -3,20 +3,24 @@ Whether an app belongs on this node, for the times when Swarm runs no supervisor
 
 The node remembers what Swarm has last told it. That is outdated if the app was restored elsewhere or removed while the
 node was off. A worker cannot read the swarm's labels, so the managers copy them to Consul. Reading needs no token,
-because a removed node has none.
+because a removed node has none. A board that was evicted or replaced does not reach Consul either, and learns its fate
+from `omega.core.revisions`.
 """
 
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
 import socket
+import time
 from typing import Any
 
 from omega.apps import naming
-from omega.core import consul_agent, dockerd, files, formats, layout, local_api, service_data
+from omega.core import consul_agent, dockerd, files, formats, layout, local_api, revisions, service_data
 
 TIMEOUT = 3.0  # seconds; without a leader, Swarm and Consul keep a request waiting
+REMOVAL_INTERVAL = 5  # seconds between two questions whether this board was removed
 
 
 def is_remembered(app: str) -> bool:
@@ -44,7 +48,9 @@ def _path(app: str) -> str:
 
 
 def revocation(app: str) -> str:
-    """Ask the swarm and Consul. Return why an app does not belong on this node; "" if it does, or if neither knows."""
+    """Ask the cluster. Return why an app does not belong on this node; "" if it does, or if nobody knows."""
+    if _was_board_removed(int(time.monotonic() // REMOVAL_INTERVAL)):
+        return "this board was removed from the cluster"
     holders = _holders_in_swarm() or _read_key(consul_agent.DATA_HOLDERS)
     holder = holders.get(naming.label_of(app))
     if holder and holder != socket.gethostname():
@@ -54,6 +60,13 @@ def revocation(app: str) -> str:
         if formats.DEPLOYMENT_TIME.read(_read_key(key), key).get("present") is False:
             return "it was removed"
     return ""
+
+
+@functools.lru_cache(maxsize=1)
+def _was_board_removed(_period: int) -> bool:
+    """Ask the master and the managers. All apps share the answer within one period."""
+    own = revisions.read()
+    return revisions.was_removed(own, revisions.ask_peers(own))
 
 
 def publish() -> None:

@@ -69,12 +69,16 @@ class LivePage:
 
 
 def create_app(
-    live_page: LivePage, hosts: Collection[str] = (ADDRESS, "localhost"), login: Login | None = None
+    live_page: LivePage,
+    hosts: Collection[str] = (ADDRESS, "localhost"),
+    login: Login | None = None,
+    refusal: Callable[[], str] = str,
 ) -> flask.Flask:
     """Return the WSGI application. A Failure of `live_page` becomes status 503.
 
     :param hosts: the names that get the page. Against DNS rebinding: no web site may point its own name here
     :param login: if set, the page needs its password: once in a form, or by HTTP's basic authentication
+    :param refusal: returns why nobody may get the page now, or ""
     """
     app = flask.Flask(__name__, static_folder=None)
 
@@ -85,7 +89,11 @@ def create_app(
         if _host() not in hosts:
             flask.abort(400)
         # Browsers request these two without cookies.
-        if not login or flask.request.endpoint in ("manifest", "logo"):
+        if flask.request.endpoint in ("manifest", "logo"):
+            return None
+        if cause := refusal():
+            return flask.Response(cause, 503, {"Refresh": str(page.RELOAD_INTERVAL)}, mimetype="text/plain")
+        if not login:
             return None
         return _authenticate(login, _host())
 

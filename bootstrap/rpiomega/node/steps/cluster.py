@@ -18,13 +18,13 @@ from omega.apps.node.importing import originals
 from omega.apps.node.oom_kills import OomKill
 from omega.apps.records import record_store
 from omega.apps.state import AppState
-from omega.core import arp, dockerd, events, layout, mounts, remote_placement, service_data
+from omega.core import arp, dockerd, events, layout, mounts, remote_placement, revisions, service_data
 from omega.core.schema import Keys, Name
 from omega.master.unattended import journal
 from omega.master.unattended.notices import Notice
 from rpiomega.node import api, formula_tree, mark, saved, usage
 from rpiomega.node.board import Board
-from rpiomega.node.doctor import damage, storage
+from rpiomega.node.doctor import damage, storage, stored_files
 from rpiomega.node.steps import services
 from rpiomega.node.steps.services import Service
 from rpiomega.node.usage import Usage
@@ -132,6 +132,7 @@ class ClusterStatus:
     :param log: see `omega.core.events`
     :param update_problems: of the unattended updates (the master only)
     :param damage: see `rpiomega.node.doctor.damage`
+    :param applied: see `omega.core.revisions`
     :param busy: "Docker" or "Consul" if it has not responded because the node is overloaded; the rest is then
         incomplete
     """
@@ -163,6 +164,8 @@ class ClusterStatus:
     log: list[events.Event] = field(default_factory=list)
     update_problems: list[Notice] = field(default_factory=list)
     damage: dict[Name, str] = field(default_factory=dict)
+    applied: revisions.Applied = field(default_factory=revisions.Applied)
+    damaged_files: list[stored_files.DamagedFile] = field(default_factory=list)
     busy: str = ""
     stopped_imports: list[Name] = field(default_factory=list)
 
@@ -206,6 +209,8 @@ def read_cluster_status(board: Board, ingress: str = "") -> ClusterStatus:
         has_ingress=bool(ingress) and board.live and arp.is_own_address(ingress),
         pool=replicas.read_status() if board.live else None,
         damage=damage.find(board, info, consul.error),
+        applied=revisions.read(board.path(revisions.PATH)),
+        damaged_files=stored_files.find(board),
         busy=api.busy_daemon(board),  # after all queries
     )
 

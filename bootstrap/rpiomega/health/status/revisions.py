@@ -1,0 +1,21 @@
+"""Findings about nodes that have missed an apply. See `omega.core.revisions`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+
+from omega.core import revisions
+from rpiomega.health.finding import Finding, apply_hint
+from rpiomega.health.status.view import ClusterView
+
+
+def check(cluster: ClusterView, name: str) -> Iterator[Finding]:
+    """Yield a finding if the master or a manager has applied something that a node lacks."""
+    trusted = {cluster.site.master.name, *(node.name for node in cluster.site.managers)}
+    peers = [facts.applied for other, facts in cluster.facts.items() if other in trusted]
+    own = replace(cluster.facts[name].applied, node=name)
+    if revisions.has_missed_apply(own, peers):
+        message = "has missed an apply, and may still accept a key that was revoked"
+        hint = f"after a boot it catches up by itself while the master is on; otherwise: {apply_hint(name)}"
+        yield Finding(name, "missed-apply", "warning", message, hint)
