@@ -135,6 +135,7 @@ LONG_FILES = {
     ],
     "lab/test_household.py": [
         "salt/alerts",
+        "salt/catch_up",
         "salt/dashboard",
         "salt/monitoring",
         "_utils/omega/monitoring",

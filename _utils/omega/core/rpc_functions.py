@@ -140,6 +140,8 @@ FUNCTIONS = (
     "rpiomega.node.steps.rebuild.set_state_aside",
     "rpiomega.node.steps.rebuild.start_app",
     "rpiomega.node.steps.rebuild.stop_app",
+    "rpiomega.node.steps.registry.delete_pull_password",
+    "rpiomega.node.steps.registry.renew_service_logins",
     "rpiomega.node.steps.renumbering.probe_addresses",
     "rpiomega.node.steps.renumbering.read_uplink",
     "rpiomega.node.steps.reset.read_remains",

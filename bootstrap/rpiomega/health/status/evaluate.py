@@ -12,7 +12,7 @@ from omega.core.quorum import majority
 from rpiomega import __version__, revision
 from rpiomega.health.doctor import backup, backup_targets, certificates, storage, stored_files
 from rpiomega.health.finding import Finding, apply_hint, ordered, up_hint
-from rpiomega.health.status import new_data, remote, replication, services
+from rpiomega.health.status import new_data, remote, replication, revisions, services
 from rpiomega.health.status.service_state import waits_for_maintenance
 from rpiomega.health.status.view import ClusterView, NodeEntry, Quorum
 from rpiomega.node.steps.alerts import NO_SAMPLES_HINT, MonitoringHealth
@@ -116,6 +116,7 @@ def _node(cluster: ClusterView, name: str) -> Iterator[Finding]:
     yield from stored_files.check(name, facts.damaged_files)
     if _awaits_first_apply(facts):
         return
+    yield from revisions.check(cluster, name)
     yield from _swarm_membership(cluster, name)
     yield from _consul_membership(cluster, name)
     yield from _master_archive(cluster, name)
