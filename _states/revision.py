@@ -45,4 +45,4 @@ def _with_nodes(record, site, own_name):
     trusted = [name for name in addresses if {"master", "manager"} & set(site_nodes.roles(site, name))]
     peers = sorted(addresses[name] for name in trusted if name != own_name)
     known = sorted({*record.addresses, *addresses.values()})
-    return dataclasses.replace(record, node=own_name, peers=peers, addresses=known)
+    return dataclasses.replace(record, node=own_name, master=site_nodes.master(site), peers=peers, addresses=known)

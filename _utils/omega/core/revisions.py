@@ -47,6 +47,7 @@ class Applied:
     """
 
     node: Name = ""
+    master: Name = ""
     peers: list[Ipv4Address] = field(default_factory=list)
     addresses: list[Ipv4Address] = field(default_factory=list)
     revisions: dict[str, Revision] = field(default_factory=dict)

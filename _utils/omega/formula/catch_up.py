@@ -19,7 +19,7 @@ from omega.core.pillar import CATCHING_UP, OURS_ONLY
 from omega.core.polling import until_clear
 from omega.core.revisions import MEMBERS, STATES, Applied
 
-IN_CONTACT = "/run/rpiomega-in-contact"  # exists if a peer has answered the last poll
+IN_CONTACT = "/run/rpiomega-in-contact"  # exists if the master has answered the last poll
 # All in seconds.
 NETWORK_TIMEOUT = 25
 KEYS_TIMEOUT = 120  # SSH stays closed for no longer: the repair of a dead master needs it
@@ -49,29 +49,27 @@ def apply_keys() -> None:
 
 def apply_states() -> None:
     """If the node has just returned, apply the highstate until it is no longer behind."""
-    own = revisions.read()
-    peers = revisions.ask_peers(own)
-    if not peers:
-        files.remove(IN_CONTACT)
-        return
-    if not os.path.exists(IN_CONTACT) and is_behind(own, peers):
-        _catch_up(peers)
+    pause = FIRST_PAUSE
+    while True:
+        own = revisions.read()
+        peers = revisions.ask_peers(own)
+        # A new board of the master answers only once it is restored.
+        if not peers or own.master not in [record.node for record in (own, *peers)]:
+            files.remove(IN_CONTACT)
+            return
+        if os.path.exists(IN_CONTACT) or not is_behind(own, peers):
+            break
+        if _apply([f"pillar={json.dumps({CATCHING_UP: True})}"], STATES_TIMEOUT):
+            events.record("applied the changes that it had missed")
+            break
+        time.sleep(pause)
+        pause = min(2 * pause, MAX_PAUSE)
     files.write(IN_CONTACT, "")
 
 
 def _has_route(address: str) -> bool:
     with socket.socket(type=socket.SOCK_DGRAM) as probe:
         return not probe.connect_ex((address, revisions.PORT))  # sends nothing
-
-
-def _catch_up(peers: list[Applied]) -> None:
-    pause = FIRST_PAUSE
-    while not _apply([f"pillar={json.dumps({CATCHING_UP: True})}"], STATES_TIMEOUT):
-        time.sleep(pause)
-        pause = min(2 * pause, MAX_PAUSE)
-        if not is_behind(revisions.read(), peers):  # the owner has applied the states
-            return
-    events.record("applied the changes that it had missed")
 
 
 def _apply(arguments: list[str], timeout: float) -> bool:

@@ -75,7 +75,7 @@ def peer(tmp_path, monkeypatch):
     with socketserver.TCPServer(("127.0.0.1", 0), Handler) as listener:
         monkeypatch.setattr(revisions, "PORT", listener.server_address[1])
         monkeypatch.setattr(revisions, "PATH", str(tmp_path / "revisions.json"))
-        revisions.write(dataclasses.replace(applied("w"), peers=["127.0.0.1"]))
+        revisions.write(dataclasses.replace(applied("w"), master="m", peers=["127.0.0.1"]))
         threading.Thread(target=listener.serve_forever, args=(0.01,), daemon=True).start()
         yield peer
         listener.shutdown()
@@ -109,6 +109,15 @@ def test_a_node_that_returns_applies_the_keys_and_then_the_states_until_they_suc
     catch_up.apply_keys()
     catch_up.apply_states()
     assert ["rpiomega.modules,admins" in call for call in salt.calls] == [True, False, False, False]
+
+
+def test_a_node_waits_for_the_master_before_it_applies_the_states(peer, salt):
+    peer.send(applied("another-manager", states=EDITED))
+    catch_up.apply_states()
+    assert not salt.calls
+    peer.send(applied("m", states=EDITED))
+    catch_up.apply_states()
+    assert len(salt.calls) == 1
 
 
 def test_a_node_that_was_left_out_waits_until_it_was_cut_off(peer, salt):
