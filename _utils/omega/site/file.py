@@ -48,8 +48,7 @@ def read(folder: str) -> Any:
         raise ValueError(f"{location}: {error}; correct the file, or {UPLOAD_HINT}") from None
     if not isinstance(data, dict) or TOP not in data:
         raise ValueError(f"{path}: the top-level key `{TOP}` is missing; {UPLOAD_HINT}")
-    formats.SITE.read(data[TOP], path)
-    return data[TOP]
+    return formats.SITE.read(data[TOP], path)
 
 
 @functools.lru_cache(maxsize=1)

@@ -58,8 +58,8 @@ def parse(text: str, path: Path, files: bool = True) -> Site:
     document = Document(text)
     if document.problem:
         raise SiteError(path, [document.problem])
-    if isinstance(document.data, dict):
-        formats.SITE.read(document.data.get(TOP), str(path))  # first, because a later format has unknown keys
+    if isinstance(document.data, dict) and isinstance(document.data.get(TOP), dict):
+        document.data[TOP] |= formats.SITE.read(document.data[TOP], str(path))  # a later format has unknown keys
     site, problems = _validate(document.data, document.unquoted)
     if site and not problems:
         problems += [_under_top(problem) for problem in checks.problems(site, path.parent if files else None)]
