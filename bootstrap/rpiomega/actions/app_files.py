@@ -101,7 +101,7 @@ def config(session: Session, name: str, with_secrets: bool) -> dict[str, Any]:
     record = _record(session, name)
     compose = escaped(record.version.compose) if isinstance(record, AppRecord) else record.compose
     compose = {key: section for key, section in compose.items() if section}
-    return compose if with_secrets else redaction.redacted(compose, record.private_values)
+    return compose if with_secrets else redaction.redacted(compose)
 
 
 def is_app(compose: dict[str, Any]) -> bool:

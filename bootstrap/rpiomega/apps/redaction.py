@@ -1,67 +1,84 @@
-"""Hides the secrets of a Compose file. Any variable may be one, so only those that are known to be harmless remain."""
+"""Selects what may be shown of a Compose file. Any value may be a secret, so only those of known keys remain."""
 
 from __future__ import annotations
 
-import copy
 import re
-from collections.abc import Iterable
 from typing import Any
 
-from omega.core import compose_file, mask
+from omega.core import mask, routes, service_data
 from rpiomega.apps.compose import Project
 
-# The keys of a service, volume or network whose values are free text.
-_FREE_TEXT = (
-    *("command", "entrypoint", "healthcheck", "post_start", "pre_stop"),
-    *("labels", "annotations", "deploy", "logging", "driver_opts", "x-ingress"),
-)
+
+def _shown(*keys: str) -> dict[str, Any]:
+    return dict.fromkeys(keys, True)
+
+
+# A rule is True for a value that is shown, a pattern that a shown value must match, or {key: rule} for a mapping or a
+# list of mappings. Values without a rule are hidden.
+_OTHER_KEYS = "*"
+_SWITCH = re.compile("(?i)true|false")
+_ID = re.compile(r"\d{1,5}")
+_LOCALE = re.compile(r"C(\.UTF-8)?|[a-z]{2}_[A-Z]{2}(\.UTF-8)?")
+_ENVIRONMENT = {
+    **dict.fromkeys(("PUID", "PGID", "UID", "GID", "UMASK"), _ID),
+    **dict.fromkeys(("LANG", "LC_ALL"), _LOCALE),
+    "TZ": re.compile(r"UTC|[A-Z][a-z]+(/[A-Za-z_-]+){1,2}"),
+    _OTHER_KEYS: _SWITCH,
+}
+_LABELS = {service_data.LABEL: True, _OTHER_KEYS: _SWITCH}
+_SERVICE = {
+    **_shown("image", "platform", "pull_policy", "container_name", "profiles", "depends_on", "links", "restart"),
+    **_shown("ports", "expose", "network_mode", "dns", "volumes", "volumes_from", "tmpfs", "configs", "secrets"),
+    **_shown("user", "group_add", "working_dir", "read_only", "init", "tty", "stdin_open", "stop_signal"),
+    **_shown("privileged", "cap_add", "cap_drop", "devices", "device_cgroup_rules", "security_opt", "pid", "ipc"),
+    **_shown("cpus", "cpu_shares", "mem_limit", "mem_reservation", "memswap_limit", "shm_size", "pids_limit"),
+    **_shown("ulimits", "oom_score_adj", "stop_grace_period", "cgroup_parent"),
+    "environment": _ENVIRONMENT,
+    "labels": _LABELS,
+    "networks": {_OTHER_KEYS: _shown("aliases", "ipv4_address", "priority")},
+    "healthcheck": _shown("interval", "timeout", "retries", "start_period", "start_interval", "disable"),
+    "logging": {"driver": True, "options": _shown("max-size", "max-file")},
+    "deploy": {
+        **_shown("mode", "replicas", "placement", "endpoint_mode", "restart_policy", "update_config"),
+        "rollback_config": True,
+        "resources": {_OTHER_KEYS: _shown("cpus", "memory", "pids")},
+        "labels": _LABELS,
+    },
+    routes.EXTENSION: _shown("name", "port"),
+}
+_RESOURCE = {**_shown("name", "external", "driver"), "labels": _LABELS}
+_PATH = re.compile(r"/(?!/)[^:@]*")  # unlike a share, which may have a login
+_FILE = {
+    **_shown("name", "version"),
+    "services": {_OTHER_KEYS: _SERVICE},
+    "volumes": {_OTHER_KEYS: {**_RESOURCE, "driver_opts": {"type": True, "o": re.compile("bind"), "device": _PATH}}},
+    "networks": {_OTHER_KEYS: {**_RESOURCE, **_shown("internal", "attachable"), "ipam": _shown("config")}},
+    "configs": {_OTHER_KEYS: {**_RESOURCE, "file": True}},
+    "secrets": {_OTHER_KEYS: {**_RESOURCE, "file": True}},
+}
+
+
+def redacted(compose: dict[str, Any]) -> dict[str, Any]:
+    """Return a Compose file with `mask.HIDDEN` in place of each value that is not known to be harmless."""
+    return dict(_select(compose, _FILE))
+
+
+def _select(value: Any, rule: Any) -> Any:
+    if rule is True or value is None:
+        return value
+    if isinstance(rule, re.Pattern) and isinstance(value, str) and rule.fullmatch(value):
+        return value
+    if isinstance(rule, dict) and isinstance(value, list):
+        return [_select(item, rule) for item in value]
+    if isinstance(rule, dict) and isinstance(value, dict):
+        return {key: _select(item, rule.get(key, rule.get(_OTHER_KEYS))) for key, item in value.items()}
+    return mask.HIDDEN
 
 
 def private_values(project: Project) -> list[str]:
-    """Return the possible secrets that a project's variables have put into its commands, labels and options."""
-    parts = [definition.get(key) for definition in _definitions(project.model) for key in _FREE_TEXT]
-    text = "\n".join(mask.texts_in(parts))
-    values = mask.possible_secrets(project.used_variables) - {project.name}
+    """Return the values of a project's variables that a diff of its Swarm services could show."""
+    # A diff hides `environment`; images and names are public.
+    services = [{**service, "environment": None, "image": None} for service in project.services.values()]
+    text = "\n".join(mask.texts_in([services, project.model["volumes"], project.model["networks"]]))
+    values = set(project.used_variables.values()) - {project.name, ""}
     return sorted(value for value in values if value in text)
-
-
-def redacted(compose: dict[str, Any], private: Iterable[str]) -> dict[str, Any]:
-    """Return a Compose file with `mask.HIDDEN` in place of its secrets. `private`: see `private_values`."""
-    compose = copy.deepcopy(compose)
-    secrets = {compose_file.escaped(value) for value in private if len(value) >= mask.MIN_LENGTH}
-    for service in compose["services"].values():
-        environment = service.get("environment", {})
-        secrets |= mask.possible_secrets(environment)
-        for name, value in environment.items():
-            environment[name] = mask.masked(value) if mask.is_harmless(name, str(value)) else mask.HIDDEN
-
-    longest_first = sorted(secrets, key=len, reverse=True)
-    for definition in _definitions(compose):
-        for key in definition.keys() & _FREE_TEXT:
-            definition[key] = mask.masked(_hide(definition[key], longest_first))
-    return compose
-
-
-def _definitions(compose: dict[str, Any]) -> list[dict[str, Any]]:
-    sections = [compose.get(name, {}) for name in ("services", "volumes", "networks")]
-    return [definition for section in sections for definition in section.values() if definition]
-
-
-def _hide(value: Any, secrets: list[str], name: str = "") -> Any:
-    """Hide the secrets in all texts of a value. `name`: the key or option that the value belongs to."""
-    if isinstance(value, dict):
-        return {key: _hide(item, secrets, key) for key, item in value.items()}
-    if isinstance(value, list):
-        return [_hide(item, secrets, _option(before)) for before, item in zip(["", *value], value)]
-    if not isinstance(value, str):
-        return value
-    if mask.SECRET_NAME.search(name):
-        return mask.HIDDEN
-    for secret in secrets:
-        value = value.replace(secret, mask.HIDDEN)
-    return mask.SECRET_OPTION.sub(rf"\1{mask.HIDDEN}", value)
-
-
-def _option(word: Any) -> str:
-    """Return a word of a command if it is an option whose value may follow; else ""."""
-    return str(word) if re.fullmatch(r"-[\w.-]+", str(word)) else ""

@@ -15,8 +15,9 @@ from typing import Any
 
 from omega.apps import validation
 from omega.apps.records import record_store
-from omega.core import compose_file, mask, routes
+from omega.core import compose_file, routes
 from rpiomega.apps.compose import Project, mount_problem, without_extensions
+from rpiomega.apps.redaction import private_values
 from rpiomega.errors import BadInput
 
 FORMAT = "3.9"  # the newest that Docker 20.10 reads
@@ -65,11 +66,7 @@ def convert(project: Project) -> Stack:
             f"the configs and secrets exceed {MAX_TOTAL_SIZE >> 20} MiB; put large files in the image"
         )
 
-    # A diff hides `environment`; images and names are public.
-    services = [{**entry, "environment": 0, "image": 0, routes.EXTENSION: 0} for entry in compose["services"].values()]
-    texts = list(mask.texts_in([services, compose["volumes"], compose["networks"]]))
-    used = set(project.used_variables.values())
-    stack.private_values = sorted(value for value in used - {project.name, ""} if any(value in text for text in texts))
+    stack.private_values = private_values(project)
     stack.problems += validation.problems(compose)
     stack.compose = compose_file.escaped(compose)
     return stack

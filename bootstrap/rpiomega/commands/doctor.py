@@ -27,8 +27,8 @@ def doctor(session: Session, nodes: tuple[str, ...], report: bool) -> None:
     Examines all nodes, or those named, and prints each problem with a hint; `rpiomega status` covers the apps, the
     swarm and Consul. Changes nothing. Exits with 1 if it finds an error or cannot examine a node.
 
-    The file of --report has the versions, the boards, the times of `up`, the findings and the last errors, without
-    secrets. It is written also if nodes do not answer or the site file is invalid.
+    The file of --report has the versions, the boards, the times of `up`, the findings and the last errors; of their
+    messages, only known phrases. It is written also if nodes do not answer or the site file is invalid.
     """
     started = time.monotonic()
     if not report:

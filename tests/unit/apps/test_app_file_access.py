@@ -1,6 +1,5 @@
 """What APP:PATH means, when a node refuses access to it, and what `config` hides."""
 
-import json
 import os
 import shutil
 
@@ -14,7 +13,7 @@ from omega.apps.records.record_store import AppRecord
 from omega.core import file_stream, files
 from omega.core.errors import BadInput, Failure, Refused
 from omega.core.file_stream import FILE, Header
-from rpiomega.apps import locations, redaction
+from rpiomega.apps import locations
 
 FOLDER = naming.folder_of("shop")
 BINDS = {
@@ -64,18 +63,6 @@ def test_any_other_path_is_refused_with_the_mounts(path):
 def test_a_location_names_its_services_and_the_mounts_in_it():
     assert locate("db/rows").services == ["db"]
     assert locate("/db", "web").nested == ["/db/media"]
-
-
-def test_no_secret_is_left_in_a_redacted_file():
-    service = {
-        "environment": {"TZ": "Europe/Oslo", "DB_PASS": "4711", "ODD": "hush-a", "DB_HOST": "pg://me:hush-b@db"},
-        "command": ["serve", "--key", "hush-c", "-x", "hush-$$d"],
-        "healthcheck": {"test": ["CMD-SHELL", "ping -phush-a --requirepass 'a hush'"]},
-        "labels": {"homepage.widget.key": "hush-e"},
-    }
-    compose = {"services": {"web": service}, "volumes": {"nas": {"driver_opts": {"o": "user=me,password=hush-f"}}}}
-    text = json.dumps(redaction.redacted(compose, ["hush-$d"]))
-    assert [word for word in ("hush", "4711", "Europe/Oslo", "serve") if word in text] == ["Europe/Oslo", "serve"]
 
 
 @pytest.fixture

@@ -1,5 +1,5 @@
 """`rpiomega doctor --report`: one text file for a public bug report.
 
-The report has only what `run`, `history` and `nodes` select; it copies no file and no log. Error messages are free
-text, so two more passes follow: the nodes hide the values of their secrets, and `privacy` hides whatever looks private.
+The report has only known fields, which `run`, `history` and `nodes` select. It copies no free text: of an error
+message, it has only what `phrases` recognizes.
 """

@@ -1,7 +1,7 @@
 """Reads the times and the errors of earlier commands from the workstation's logs.
 
 `Session.command_log`, `rpiomega.remote.phases` and `rpiomega.remote.bulk` write these logs. They also have diffs,
-the output of programs and the logs of apps, so only entries of known kinds are returned.
+the output of programs and the logs of apps, and any entry may look like another kind. So no text is returned as it is.
 """
 
 from __future__ import annotations
@@ -16,6 +16,9 @@ from datetime import datetime
 from itertools import pairwise
 from pathlib import Path
 
+from rpiomega.actions.bug_report import phrases
+from rpiomega.remote import titles
+from rpiomega.remote.report import count
 from rpiomega.site import salt_folders
 
 MAX_UP_RUNS = 3  # the last ones, besides the first
@@ -24,13 +27,22 @@ MIN_SLOW_SECONDS = 2
 MAX_ERRORS = 10  # of the commands, and of each node
 MAX_MESSAGE_LINES = 12
 MAX_TRACEBACK_LINES = 40
-# The steps whose output is that of apt, pip and the like. The output of others may have the Wi-Fi name or an app's log.
+# The steps whose output is that of apt, pip and the like.
 STEPS_WITH_OUTPUT = ("salt", "sources", "locale", "swap", "rootfs", "clock", "timezone", "cmdline", "master", "minion")
 _ENTRY = re.compile(r"(?m)^(\d{4}-\d\d-\d\d \d\d:\d\d:\d\d) (.*(?:\n  .*)*)")
 _STATE = re.compile(r"state (.*?): (.*)")
 _FAILURE = re.compile(r"(?s)FAILED (.*?): (.*)")
 _STATE_COUNT = re.compile(r"\d+ states? failed")
-_PHASE_END = re.compile(r"\[\d+/\d+\] .*: (done|failed) \(\d+ s\)")
+_PHASE_END = re.compile(r"\[\d+/\d+\] .*: ((?:done|failed) \(\d+ s\))")
+_PHASE = re.compile(r"(\[\d+/\d+\] )?(.*)")
+# What may be shown of the entries that describe a board.
+_FACTS = {
+    "board": re.compile(
+        r"Raspberry Pi (?:Zero|Compute Module|\d{1,3})(?: [2-5]\b| W\b| Model [AB]| Plus| Rev \d\.\d)*"
+        r"|(?:Debian|Raspbian|Ubuntu|Armbian)(?: GNU/Linux)?(?: [\d.]{2,7})?|aarch64|armv[67]l|x86_64"
+    ),
+    "network stack": re.compile(r"(?:dhcpcd|netplan|networkd|networkmanager)(?: on (?:eth|end|wlan)\d)?"),
+}
 _TRACEBACK = "Traceback (most recent call last):"
 _OWNERS_STATE = "a state of your own"
 
@@ -101,14 +113,19 @@ def describe_set_up(runs: Sequence[CommandRun], node_logs: dict[str, list[Entry]
     for run in sorted(shown, key=lambda run: run.started):
         yield f"{run.started} rpiomega {run.command}: {_outcome(run)}"
         for entry in run.entries:
-            if _PHASE_END.match(entry.text):
-                yield f"  {entry.first_line}"
+            if end := _PHASE_END.match(entry.text):
+                yield f"  {_phase(end[0][: end.start(1)])}: {end[1]}"
         if run.entries and not run.ended:
-            yield f"  {run.entries[-1].first_line}: not finished"
+            yield f"  {_phase(run.entries[-1].first_line)}: not finished"
         ended = run.ended or datetime.max
         for name, entries in node_logs.items():
             if slowest := _slowest([entry for entry in entries if run.started <= entry.at <= ended]):
                 yield f"  slowest on {name}: {', '.join(slowest)}"
+
+
+def _phase(heading: str) -> str:
+    number, title = _PHASE.findall(heading)[0]
+    return f"{number}{phrases.known(title)}"
 
 
 def _outcome(run: CommandRun) -> str:
@@ -139,12 +156,19 @@ def _slowest(entries: Sequence[Entry]) -> list[str]:
 def _activity(entry: Entry) -> str:
     """Return the name of the step or state that an entry begins; "" for any other entry."""
     if state := _STATE.fullmatch(entry.text):
-        return state[2] if _is_ours(state[1]) else _OWNERS_STATE
-    return entry.first_line.removeprefix("== ") if entry.text.startswith("== ") else ""
+        return _state_name(state[1], state[2])
+    return _step_name(entry.first_line.removeprefix("== ")) if entry.text.startswith("== ") else ""
 
 
-def _is_ours(sls: str) -> bool:
-    return sls.partition(".")[0] in _formula_states()
+def _state_name(sls: str, state_id: str) -> str:
+    folder = sls.partition(".")[0]
+    if folder not in _formula_states():
+        return _OWNERS_STATE
+    return state_id if state_id in phrases.state_ids() else f"a state of {folder}"
+
+
+def _step_name(step: str) -> str:
+    return step if step in titles.STEPS else phrases.known(step)
 
 
 @functools.cache
@@ -160,21 +184,17 @@ def describe_errors(runs: Sequence[CommandRun]) -> Iterator[str]:
             last.pop(run.command, None)
             last[run.command] = run.error
     for command, error in list(last.items())[-MAX_ERRORS:]:
-        yield f"{error.at} rpiomega {command} {error.first_line}"  # further lines may be the log of an app
         if error.text.startswith("crashed:"):
+            yield f"{error.at} rpiomega {command} crashed:"
             yield from _indented(traceback_lines(error.text))
+        else:
+            message = phrases.known(error.first_line.removeprefix("failed: "))
+            yield f"{error.at} rpiomega {command} failed: {message}"
 
 
 def traceback_lines(text: str) -> list[str]:
-    """Return the frames in a traceback, and the first line of each exception."""
-    lines = []
-    previous = ""
-    for line in text.splitlines():
-        if line.startswith("  File ") or previous.startswith(("  File ", "    ")):
-            if line.strip(" ^~"):
-                lines.append(re.sub(r'File ".*/(?=rpiomega/|omega/)', 'File "', line))
-            previous = line
-    return lines[-MAX_TRACEBACK_LINES:]
+    """Return the end of `phrases.traceback_lines`."""
+    return phrases.traceback_lines(text)[-MAX_TRACEBACK_LINES:]
 
 
 def known_facts(entries: Sequence[Entry]) -> dict[str, str]:
@@ -182,24 +202,24 @@ def known_facts(entries: Sequence[Entry]) -> dict[str, str]:
     facts = {}
     for entry in entries:
         label, _, text = entry.first_line.partition(": ")
-        if label in ("board", "network stack"):
-            facts[label] = f"{text} (logged at {entry.at})"
+        if label in _FACTS and (parts := _FACTS[label].findall(text)):
+            facts[label] = f"{', '.join(parts)} (logged at {entry.at})"
     return facts
 
 
 def describe_failures(entries: Sequence[Entry]) -> Iterator[str]:
     """Yield the last distinct failures of steps and states in a node's log."""
     failures: dict[str, list[str]] = {}
-    is_ours: dict[str, bool] = {}
+    state_names: dict[str, str] = {}
     activity = ""
     output: list[str] = []
     for entry in entries:
         if state := _STATE.fullmatch(entry.text):
-            is_ours[state[2].partition(": ")[0]] = _is_ours(state[1])  # as much of the ID as _FAILURE finds
+            state_names[state[2].partition(": ")[0]] = _activity(entry)  # as much of the ID as _FAILURE finds
         if begun := _activity(entry):
             activity = begun
             output = []
-        elif lines := _failure(entry, activity, output, is_ours):
+        elif lines := _failure(entry, activity, output, state_names):
             failures.pop(lines[0], None)
             failures[lines[0]] = [f"{entry.at} {lines[0]}", *_indented(lines[1:])]
         elif activity in STEPS_WITH_OUTPUT and not entry.text.startswith(("  ", "failed ")):  # neither diff nor error
@@ -208,11 +228,11 @@ def describe_failures(entries: Sequence[Entry]) -> Iterator[str]:
         yield from lines
 
 
-def _failure(entry: Entry, activity: str, output: list[str], is_ours: dict[str, bool]) -> list[str]:
+def _failure(entry: Entry, activity: str, output: list[str], state_names: dict[str, str]) -> list[str]:
     """Return the lines for an entry that records a failure; [] for any other entry.
 
     :param activity: the step or state that was running; `output`: what its programs have printed
-    :param is_ours: the ID of each state so far -> whether it is the formula's
+    :param state_names: the ID of each state so far -> its name in the report
     """
     if entry.text.startswith(_TRACEBACK):
         return [f"{activity} crashed:", *traceback_lines(entry.text)]
@@ -225,16 +245,21 @@ def _failure(entry: Entry, activity: str, output: list[str], is_ours: dict[str, 
         return []
     name, message = failure.groups()
     first, *others = message.split("\n")
-    if name in is_ours:
-        # A message of the owner's state may quote the owner's pillar. apt prints the cause last.
-        return [f"{name} failed: {first}", *_last(others)] if is_ours[name] else [f"{_OWNERS_STATE} failed"]
+    cause = phrases.known(first)
+    if name in state_names:
+        return [f"{state_names[name]} failed: {cause}", *_last(others)]
     if name == "state.apply" and activity != name:  # the node was lost
-        return [f"{name} failed during {activity}: {first}"]
-    return [f"{name} failed: {first}", *_last(output)]
+        return [f"{name} failed during {activity}: {cause}"]
+    return [f"{_step_name(name)} failed: {cause}", *_last(output)]
 
 
 def _last(lines: Sequence[str]) -> list[str]:
-    return [line for line in lines if line.strip()][-MAX_MESSAGE_LINES:]
+    """Return the known phrases of the last lines, in which apt prints the cause, and a count of the other lines."""
+    last = [phrases.known(line) for line in lines[-MAX_MESSAGE_LINES:]]
+    shown = [line for line in last if line not in ("", phrases.GAP)]
+    if len(shown) < len(lines):
+        shown.append(f"({count(len(lines) - len(shown), 'other line')})")
+    return shown
 
 
 def _indented(lines: Sequence[str]) -> list[str]:

@@ -1,44 +1,42 @@
-"""Asks the nodes for their part of a bug report, and lets them hide their secrets in it."""
+"""Asks the nodes for their part of a bug report."""
 
 from __future__ import annotations
 
 import contextlib
+import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
+from rpiomega.actions.bug_report import phrases
 from rpiomega.errors import NodeError
+from rpiomega.node.doctor import journal
 from rpiomega.node.shell import parse_values
-from rpiomega.node.steps.bug_report import hide_secrets, read_board_report
+from rpiomega.node.steps.bug_report import read_board_report, shown_address
 from rpiomega.remote import reach
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.node import Node
+from rpiomega.remote.report import count
 from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import Remote
 
-MAX_ITEMS = 40  # facts, and errors; a worker could send any number
+MAX_ITEMS = 20  # facts, and problems; a worker could send any number
+MAX_ERRORS = 12  # lines for each source of the journal
 # What any user can read, without Python. Device tree strings end with a NUL.
 DESCRIBE = r"""
 echo "board=$(tr -d '\0' 2>/dev/null </proc/device-tree/model)"
 . /etc/os-release
 echo "system=$PRETTY_NAME, $(uname -srm), $(python3 -I -V 2>/dev/null || echo no Python)"
-echo "network=$(ip -brief -4 address 2>/dev/null | tr -s ' \n' ' ')"
+echo "network=$(hostname -I 2>/dev/null)"
 """
 
 
 @dataclass
 class NodeReport:
-    """What a node has told about itself; see `BoardReport`. `node`: the connection, if the agent runs there."""
+    """What a node has told about itself; see `BoardReport`. `has_agent`: it could run the agent."""
 
     facts: dict[str, str] = field(default_factory=dict)
     errors: list[str] = field(default_factory=list)
-    node: Node | None = None
-
-    def without_secrets(self, lines: list[str]) -> list[str] | None:
-        """Return lines without the secrets that this node stores; None if it cannot be asked."""
-        if self.node:
-            with contextlib.suppress(NodeError):
-                return self.node.query(hide_secrets, lines)[: len(lines)]
-        return None
+    has_agent: bool = False
 
 
 def gather(session: Session, names: Sequence[str]) -> dict[str, NodeReport]:
@@ -49,7 +47,7 @@ def gather(session: Session, names: Sequence[str]) -> dict[str, NodeReport]:
         report = reports[row.name]
         row.start("ssh")
         remote = reach.board(session.pool, session.site, session.site.nodes[row.name], row.log, any_mark=True)
-        report.facts["reached at"] = remote.connect(session.wait)
+        report.facts["reached at"] = shown_address(remote.connect(session.wait))
         node = Node(remote, row.event)
         try:
             answer = node.query(read_board_report)
@@ -57,16 +55,38 @@ def gather(session: Session, names: Sequence[str]) -> dict[str, NodeReport]:
             report.facts |= _describe_without_agent(remote)
             raise
         report.facts |= dict(list(answer.facts.items())[:MAX_ITEMS])
-        report.errors = answer.errors[:MAX_ITEMS]
-        report.node = Node(remote)
+        for label, problem in list(answer.problems.items())[:MAX_ITEMS]:
+            report.facts[label] = f"error: {phrases.known(problem)}"
+        report.errors = _journal_lines(answer.errors)
+        report.has_agent = True
 
     for name, error in session.run(names, ask, quiet=True, all_at_once=True).errors.items():
-        reports[name].facts["not examined"] = error.message
+        reports[name].facts["not examined"] = phrases.known(error.message)
     return reports
 
 
 def _describe_without_agent(remote: Remote) -> dict[str, str]:
     with contextlib.suppress(NodeError):
         values = parse_values(remote.run(DESCRIBE).stdout.decode(errors="replace"))
-        return {label: values.get(label, "") for label in ("board", "system", "network")}
+        network = " ".join(map(shown_address, values.get("network", "").split()))
+        return {"board": values.get("board", ""), "system": values.get("system", ""), "network": network}
     return {}
+
+
+def _journal_lines(errors: Sequence[journal.JournalError]) -> list[str]:
+    """Return for each source its last errors. Of those with the same known phrases, return the last with a count."""
+    lines = []
+    for source in journal.SOURCES:
+        times: dict[str, list[float]] = {}
+        for error in [error for error in errors if error.source == source][-journal.SEARCHED_ENTRIES :]:
+            text = phrases.known(error.message)
+            times[text] = [*times.pop(text, []), error.at]  # moves the key to the end
+        for text, all_times in list(times.items())[-MAX_ERRORS:]:
+            lines.append(f"{_local_time(all_times[-1])} {source}: {text} ({count(len(all_times), 'time')})")
+    return lines
+
+
+def _local_time(at: float) -> str:
+    with contextlib.suppress(OverflowError, OSError, ValueError):
+        return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(at))
+    return "at an invalid time"

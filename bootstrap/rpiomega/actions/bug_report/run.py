@@ -14,39 +14,25 @@ from pathlib import Path
 
 import psutil
 
-from omega.core import files, process
+from omega.core import files, input_limits, process
 from rpiomega import paths, revision
-from rpiomega.actions.bug_report import history, nodes, privacy
+from rpiomega.actions.bug_report import history, nodes, phrases, site_settings
 from rpiomega.errors import BadInput, Stopped
 from rpiomega.health.doctor.run import Diagnosis, diagnose
 from rpiomega.health.finding import grouped
+from rpiomega.node.steps.bug_report import shown_address
 from rpiomega.node.steps.doctor import BoardFacts
 from rpiomega.provision import version
 from rpiomega.remote.report import escaped, size
 from rpiomega.remote.session import COMMAND_LOG, Session
-from rpiomega.site import SiteError, document
+from rpiomega.site import SiteError
 
-MAX_INPUT_LINE = 4000  # characters; limits the time of `privacy.redact`
 MAX_LINE = 400  # characters in the file
 MAX_FINDINGS = 60
 PROGRAM_TIMEOUT = 10  # seconds
 INTRODUCTION = (
-    "Read this file before you post it. Secrets, domains, e-mail addresses, public addresses and Wi-Fi and bucket",
-    "names are replaced by [hidden]. It has the names of your nodes and apps, and the addresses in your home network.",
-)
-MASTER_MISSING = (
-    "The master was not asked for the secrets that it stores: only text that looks like a secret is hidden."
-)
-# The settings whose text is shown. Of the others, a report shows numbers and booleans, and that a text is set.
-SHOWN_SETTINGS = re.compile(
-    r"nodes\.[^.]+\.(host|address|roles|interface|availability|cloud\.provider|docker\.source)"
-    r"|network\.(gateway|dns|wifi\.country)|system\.(swap|ssh_passwords)|(salt|docker)\.(version|source)"
-    r"|consul\.image|ingress\.(address|image|dashboard|acme\.provider)|backup\.node|monitoring\.node"
-    r"|journal\.\w+|replication\.size|wireguard\.network|swarm\.default_addr_pool"
-)
-# The keys below these are the owner's own words, such as the names of apps and labels.
-FREE_KEYS = re.compile(
-    r"(apps|nodes\.[^.]+\.labels|docker\.daemon|b2\.credentials|backup\.volumes|firewall\.allow)\..*"
+    "This file has only known fields, such as versions, the names of your nodes and the addresses in your home",
+    f"network. Of each error message it has only known phrases; {phrases.GAP} stands for the rest.",
 )
 
 
@@ -60,7 +46,7 @@ class BugReport:
         self._site_text = ""
         if not session.no_site:
             with contextlib.suppress(OSError):  # loading the site reports it
-                self._site_text = session.site_file.read_text(encoding="utf-8", errors="replace")
+                self._site_text = input_limits.read(session.site_file).decode(errors="replace")
         self._nodes: dict[str, nodes.NodeReport] = {}
 
     def write(self, patterns: Sequence[str], folder: Path) -> Path:
@@ -74,6 +60,9 @@ class BugReport:
         runs = history.command_runs(logs.pop(Path(COMMAND_LOG).stem, []))
         self._examine(patterns)
         lines = [
+            f"# rpiomega report of {time.strftime('%Y-%m-%d %H:%M:%S')}",
+            "",
+            *INTRODUCTION,
             *_section("Workstation", _table(_workstation())),
             *_section("Site", self._site()),
             *_section("Set-up times", history.describe_set_up(runs, logs)),
@@ -83,7 +72,7 @@ class BugReport:
         for name in self._nodes or logs:
             lines += self._node_section(name, logs.get(name, []))
         file = folder / time.strftime("rpiomega-report-%Y%m%d-%H%M%S.txt")
-        files.write(str(file), "".join(f"{line}\n" for line in self._publishable(lines)), mode=0o600)
+        files.write(str(file), "".join(f"{_shortened(escaped(line))}\n" for line in lines), mode=0o600)
         return file
 
     def diagnosis(self) -> Diagnosis:
@@ -103,8 +92,7 @@ class BugReport:
         session = self.session
         try:
             names = session.select(patterns)
-            # The master knows the secrets of all nodes.
-            self._nodes = nodes.gather(session, session.select([session.site.master.name, *names]))
+            self._nodes = nodes.gather(session, names)
             self._diagnosis = diagnose(session, names)
         except Stopped:
             raise
@@ -113,21 +101,19 @@ class BugReport:
 
     def _site(self) -> Iterator[str]:
         if isinstance(self._error, SiteError):
-            # A problem's message may quote the value, and an unknown key may be a misplaced secret.
             for problem in self._error.problems[:MAX_FINDINGS]:
-                key = problem.key[:-1] if problem.kind == "unknown_key" else problem.key
-                yield f"invalid: line {problem.line or 1}: {'.'.join(map(str, key)) or 'the file'}: {problem.kind}"
+                yield site_settings.describe_problem(problem)
         elif self._nodes:
-            yield from _settings(self._site_text)
+            yield from _table(site_settings.describe(self._site_text))
 
     def _findings(self) -> Iterator[str]:
         if self._diagnosis:
             for finding, _ in grouped(self._diagnosis.findings)[:MAX_FINDINGS]:
-                yield f"{finding.severity}: {finding.node}: {finding.check}: {finding.message}"
+                yield f"{finding.severity}: {finding.node}: {finding.check}: {phrases.known(finding.message)}"
         elif isinstance(self._error, SiteError):
             yield "The nodes were not examined, because the site file is invalid."
         elif isinstance(self._error, BadInput):
-            yield f"The nodes were not examined: {self._error.message}"
+            yield f"The nodes were not examined: {phrases.known(self._error.message)}"
         elif self._error:
             yield "The doctor has crashed:"
             yield from history.traceback_lines("".join(traceback.format_exception(self._error)))
@@ -135,29 +121,16 @@ class BugReport:
     def _node_section(self, name: str, log: list[history.Entry]) -> list[str]:
         report = self._nodes.get(name, nodes.NodeReport())
         facts = report.facts
-        if not report.node:
+        if not report.has_agent:
             facts = history.known_facts(log) | {label: text for label, text in facts.items() if text}
         if self._diagnosis and name in self._diagnosis.facts:
             facts = facts | _measurements(self._diagnosis.facts[name])
-        failures = _limited(history.describe_failures(log))
-        if failures:  # a node gets only these lines about itself, because a worker is not trusted
-            failures = report.without_secrets(failures) or failures
+        failures = list(history.describe_failures(log))
         lines = _table(facts)
         for title, errors in (("Last failures of steps and states:", failures), ("Journal:", report.errors)):
             if errors:
                 lines += ["", title, *(f"  {line}" for line in errors)]
         return _section(f"Node {name}", lines)
-
-    def _publishable(self, lines: list[str]) -> list[str]:
-        """Return the lines of the file. They are shortened last: the first half of a secret would not be recognised."""
-        header = [f"# rpiomega report of {time.strftime('%Y-%m-%d %H:%M:%S')}", "", *INTRODUCTION]
-        lines = _limited(lines)
-        master = self._nodes[self.session.site.master.name] if self._nodes else nodes.NodeReport()
-        checked = master.without_secrets(lines)
-        if checked is None:
-            header.append(MASTER_MISSING)
-        values = privacy.private_values(self.session.site_file, self._site_text)
-        return [*header, *(_shortened(escaped(line)) for line in privacy.redact(checked or lines, values))]
 
 
 def _workstation() -> dict[str, str]:
@@ -186,7 +159,7 @@ def _own_addresses() -> Iterator[str]:
     for name, addresses in psutil.net_if_addrs().items():
         for address in addresses:
             if address.family == socket.AF_INET and not name.startswith(("lo", "br-", "docker")):
-                yield address.address
+                yield shown_address(address.address)
 
 
 def _program_version(*command: str) -> str:
@@ -194,43 +167,20 @@ def _program_version(*command: str) -> str:
     return "not installed" if result.returncode else process.last_line(result.stdout + result.stderr)
 
 
-def _settings(text: str) -> list[str]:
-    """Return a line for each section of a valid site file, and for each node."""
-    sections: dict[str, list[str]] = {}
-    settings = document.settings(text)
-    for key, value in document.flatten(settings).items():
-        if free := FREE_KEYS.fullmatch(key):
-            key = free[1]
-            value = "set"
-        elif not _is_shown(key, value):
-            value = "set"
-        section, name = re.findall(r"(nodes\.[^.]+|[^.]+)\.?(.*)", key)[0]
-        shown = " ".join(map(str, value)) if isinstance(value, list) else str(value)
-        sections.setdefault(section, []).append(f"{name} {shown}" if name else shown)
-    rows = {section: ", ".join(dict.fromkeys(items)) for section, items in sections.items() if section != "cluster"}
-    # An empty section, such as `monitoring: {}`, can switch a feature on.
-    return _table(rows | {section: "set" for section, value in settings.items() if value == {}})
-
-
-def _is_shown(key: str, value: object) -> bool:
-    if key.rpartition(".")[2] == "chat":  # the only number that identifies the owner
-        return False
-    return not value or isinstance(value, int) or bool(SHOWN_SETTINGS.fullmatch(key))
-
-
 def _measurements(facts: BoardFacts) -> dict[str, str]:
     """Return the doctor's measurements. They matter also when they are within its limits."""
     latency = facts.latency
     disks = [
-        f"{path} {size(disk.free_mb * 1e6)} of {size(disk.total_mb * 1e6)}"
+        f"{'/' if path == '/' else 'another disk'} {size(disk.free_mb * 1e6)} of {size(disk.total_mb * 1e6)}"
         for path, disk in facts.file_systems.items()
         if disk.is_system
     ]
+    speed = f"median {latency.median_ms} ms, slowest {latency.slowest_ms} ms"
     heat = "no sensor" if facts.power.celsius is None else f"{facts.power.celsius:.0f} degrees Celsius"
     synchronized = "synchronized" if facts.clock.synchronised else "not synchronized"
     return {
         "free space": ", ".join(disks),
-        "4 KiB write": latency.error or f"median {latency.median_ms} ms, slowest {latency.slowest_ms} ms",
+        "4 KiB write": phrases.known(latency.error) or speed,
         "power": f"throttled={facts.power.throttled:#x}, {heat}",
         "clock": f"{synchronized}, {facts.clock.offset:+.1f} s from the workstation's",
     }
@@ -242,11 +192,6 @@ def _section(title: str, lines: Iterable[str]) -> list[str]:
 
 def _table(facts: dict[str, str]) -> list[str]:
     return [f"{label:<15} {text}" for label, text in facts.items() if text]
-
-
-def _limited(lines: Iterable[str]) -> list[str]:
-    """Return the lines, each cut to the whole words in its first MAX_INPUT_LINE characters."""
-    return [line if len(line) <= MAX_INPUT_LINE else line[:MAX_INPUT_LINE].rpartition(" ")[0] for line in lines]
 
 
 def _shortened(line: str) -> str:

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import contextlib
+import fnmatch
 import json
 import re
-import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
@@ -23,6 +23,9 @@ UNITS = (
 )
 # The warnings of these are selected, which for all but the network's are systemd's messages about them.
 WATCHED_UNITS = ("rpiomega-*", "NetworkManager", "systemd-networkd", "dhcpcd", "systemd-timesyncd")
+KERNEL = "kernel"
+OTHER = "another unit"
+SOURCES = (*UNITS, *WATCHED_UNITS, KERNEL, OTHER)
 WARNING = 4  # syslog(3)
 _ERROR = re.compile(r"level=(error|fatal)|\[(ERROR|CRITICAL) *\]|^[\w.]*(Error|Exception): |^(?i:error|fatal|panic)\b")
 # Power, storage, memory, and the network's link. Other messages of the kernel may have the addresses of clients.
@@ -34,14 +37,11 @@ _KERNEL = re.compile(
 
 @dataclass(frozen=True)
 class JournalError:
-    """A message, who wrote it, and when (seconds since 1970)."""
+    """A message, which may have secrets. `at`: seconds since 1970; `source`: one of SOURCES."""
 
     at: float
     source: str
     message: str
-
-    def __str__(self) -> str:
-        return f"{time.strftime('%Y-%m-%d %H:%M:%S', time.localtime(self.at))} {self.source}: {self.message}"
 
 
 def kernel_errors(board: Board) -> list[JournalError]:
@@ -64,7 +64,7 @@ def unit_errors(board: Board) -> list[JournalError]:
 def _entries(board: Board, *matches: str) -> Iterator[dict[str, Any]]:
     if not board.has("journalctl"):
         return
-    fields = "--output-fields=MESSAGE,PRIORITY,SYSLOG_IDENTIFIER,CONTAINER_ID"
+    fields = "--output-fields=MESSAGE,PRIORITY,_TRANSPORT,UNIT,_SYSTEMD_UNIT,CONTAINER_ID"
     command = ["journalctl", "--quiet", "--output=json", fields, f"--lines={SEARCHED_ENTRIES}", *matches]
     for line in board.shell.run(command).output.splitlines():
         with contextlib.suppress(ValueError):  # a warning of journalctl
@@ -78,4 +78,11 @@ def _error(entry: dict[str, Any]) -> JournalError:
     # Further lines may quote a file, as those of Salt's errors do.
     message = entry["MESSAGE"].partition("\n")[0]
     message = re.sub(r'^time="[^"]*" ', "", message)
-    return JournalError(int(entry["__REALTIME_TIMESTAMP"]) / 1e6, str(entry.get("SYSLOG_IDENTIFIER")), message)
+    return JournalError(int(entry["__REALTIME_TIMESTAMP"]) / 1e6, _source(entry), message)
+
+
+def _source(entry: dict[str, Any]) -> str:
+    if entry.get("_TRANSPORT") == KERNEL:
+        return KERNEL
+    unit = str(entry.get("UNIT") or entry.get("_SYSTEMD_UNIT"))  # the first is in systemd's messages about a unit
+    return next((name for name in SOURCES if fnmatch.fnmatchcase(unit, f"{name}.*")), OTHER)

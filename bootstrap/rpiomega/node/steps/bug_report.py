@@ -2,42 +2,48 @@
 
 from __future__ import annotations
 
+import contextlib
+import ipaddress
 import os
 import platform
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Annotated
 
-from omega.core import consul_agent, layout, mask, units
+from omega.core import consul_agent, layout, units
 from omega.core.errors import Failure
 from omega.core.schema import Matches
 from rpiomega.node import api, boot_files, formula_tree, salt_onedir, salt_pip, usage
 from rpiomega.node.board import Board
-from rpiomega.node.doctor import journal, secret_values
+from rpiomega.node.doctor import journal
 from rpiomega.node.network import links, rollback
 from rpiomega.node.shell import Shell
 from rpiomega.node.steps.network import detect_stack
 
-MAX_ERRORS = 12  # of the kernel, of Docker, and of the other units
+MAX_ERRORS = 300  # the newest of each source
+LOCAL_NETWORKS = ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "127.0.0.0/8", "169.254.0.0/16")
 Label = Annotated[str, Matches("[A-Za-z ]{1,15}")]  # begins a line, so it must not pass for another node's heading
+_INTERFACE = re.compile(r"(eth|end|eno|enp|ens|wlan)\w{1,4}")  # other names may have the MAC address
 _BOOT_FLAG = re.compile(r"\b(?:systemd\.unified_)?(?:cgroup\w*|psi|swapaccount)=[\w,]+")
 
 
 @dataclass(frozen=True)
 class BoardReport:
-    """The result of `read_board_report`, without the values of the board's secrets.
+    """The result of `read_board_report`. Only `facts` can be published as they are.
 
-    :param facts: a label such as ``Docker`` -> a line of text
-    :param errors: the last errors in the journal, one line each
+    :param facts: a label such as ``Docker`` -> a line that is composed of known fields
+    :param problems: a label -> an error message about that fact
+    :param errors: the last errors in the journal
     """
 
     facts: dict[Label, str]
-    errors: list[str]
+    problems: dict[Label, str]
+    errors: list[journal.JournalError]
 
 
 def read_board_report(board: Board) -> BoardReport:
-    """Return what a bug report says about a board. A fact that cannot be read is replaced by the reason."""
+    """Return what a bug report says about a board. A fact that cannot be read is among the problems."""
     # The output of the commands would otherwise go to the workstation's log, with the secrets still in it.
     board.shell = Shell(lambda line: None, board.cancelled)
     readers: dict[str, Callable[[Board], str]] = {
@@ -55,22 +61,29 @@ def read_board_report(board: Board) -> BoardReport:
         "formula": _formula,
         "failed units": _failed_units,
     }
-    secrets = secret_values.find(board)
-    texts = mask.without(secrets, [_try(read, board) for read in readers.values()])
-    errors = _try(_errors, board).splitlines()
-    return BoardReport(dict(zip(readers, texts)), mask.without(secrets, errors))
+    report = BoardReport({}, {}, [])
+    for label, read in readers.items():
+        with _noting_problem(report, label):
+            report.facts[label] = read(board)
+    with _noting_problem(report, "journal"):
+        report.errors.extend(_errors(board))
+    return report
 
 
-def hide_secrets(board: Board, lines: list[str]) -> list[str]:
-    """Return the lines with a placeholder for each secret that this board stores. The secrets stay on the board."""
-    return mask.without(secret_values.find(board), lines)
-
-
-def _try(read: Callable[[Board], str], board: Board) -> str:
+@contextlib.contextmanager
+def _noting_problem(report: BoardReport, label: str) -> Iterator[None]:
     try:
-        return read(board)
+        yield
     except (Failure, OSError, ValueError, LookupError) as error:
-        return f"unknown: {getattr(error, 'message', error)}"
+        report.problems[label] = str(getattr(error, "message", error))
+
+
+def shown_address(text: str) -> str:
+    """Return an address, with or without a prefix length, if it has a meaning only in a home network; else a remark."""
+    with contextlib.suppress(ValueError):
+        if any(ipaddress.IPv4Interface(text).ip in ipaddress.IPv4Network(network) for network in LOCAL_NETWORKS):
+            return text
+    return "(no private IPv4 address)"
 
 
 def _hardware(board: Board) -> str:
@@ -122,28 +135,32 @@ def _boot_flags(board: Board) -> str:
 def _network(board: Board) -> str:
     parts = []
     for name in filter(links.is_physical, links.all_interfaces()):
-        addresses = [str(found) for found in links.addresses(board, name)]
+        addresses = [shown_address(str(found)) for found in links.addresses(board, name)]
         if addresses:
-            parts.append(f"{name} {' '.join(addresses)} by {_stack(board, name)}")
+            parts.append(f"{_interface(name)} {' '.join(addresses)} by {_stack(board, name)}")
         else:
-            parts.append(f"{name} without an address")
-    gateways = [f"{gateway} on {name}" for gateway, name in links.default_routes(board)]
-    servers = re.findall(r"(?m)^nameserver\s+(\S+)", board.read("/etc/resolv.conf") or "")
+            parts.append(f"{_interface(name)} without an address")
+    gateways = [f"{shown_address(str(gateway))} on {_interface(name)}" for gateway, name in links.default_routes(board)]
+    servers = map(shown_address, re.findall(r"(?m)^nameserver\s+(\S+)", board.read("/etc/resolv.conf") or ""))
     return "; ".join([*parts, f"gateway {', '.join(gateways) or 'none'}", f"DNS {', '.join(servers) or 'none'}"])
+
+
+def _interface(name: str) -> str:
+    return name if _INTERFACE.fullmatch(name) else "another interface"
 
 
 def _stack(board: Board, interface: str) -> str:
     try:
         return detect_stack(board, interface).name
-    except Failure as error:
-        return f"an unsupported stack ({error.message})"
+    except Failure:
+        return "an unsupported stack"
 
 
 def _address_change(board: Board) -> str:
     if change := rollback.pending(board):
-        return f"to {change['target']}, not confirmed yet"
+        return f"to {shown_address(str(change['target']))}, not confirmed yet"
     if outcome := rollback.outcome(board):
-        return "; ".join(filter(None, [f"rolled back: {outcome['why']}", outcome["failure"]]))
+        raise Failure(f"the change was rolled back: {outcome['why']}; {outcome['failure']}")
     return ""
 
 
@@ -165,8 +182,10 @@ def _salt(board: Board) -> str:
 
 def _docker(board: Board) -> str:
     info, error = api.docker_info(board)
+    if not info and board.has("dockerd"):
+        raise Failure(error)
     if not info:
-        return error if board.has("dockerd") else "not installed"
+        return "not installed"
     return f"{info['ServerVersion']}, storage driver {info['Driver']}, swarm {info['Swarm']['LocalNodeState']}"
 
 
@@ -175,9 +194,12 @@ def _consul(board: Board) -> str:
     if not container:
         return "no container"
     restarts = units.count(container["RestartCount"], "restart")
+    version = re.search(r":(\d+\.\d+\.\d+)(@|$)", container["Config"]["Image"])
+    state = f"{version[1] if version else 'another image'}, {container['State']['Status']}, {restarts}"
     leader, error = api.consul(board, "/v1/status/leader")
-    state = f"{container['Config']['Image']}, {container['State']['Status']}, {restarts}"
-    return f"{state}, leader {leader}" if leader else f"{state}, {error or 'no leader'}"
+    if error:
+        return f"{state}, no answer"
+    return f"{state}, leader {shown_address(leader.rpartition(':')[0])}" if leader else f"{state}, no leader"
 
 
 def _formula(board: Board) -> str:
@@ -196,25 +218,14 @@ def _failed_units(board: Board) -> str:
         return ""
     patterns = [f"{unit}.*" for unit in (*journal.UNITS, *journal.WATCHED_UNITS)]
     listing = board.shell.run(["systemctl", "list-units", "--failed", "--plain", "--no-legend", *patterns])
-    return listing.last if listing.code else ", ".join(line.split()[0] for line in listing.output.splitlines())
+    if listing.code:
+        raise Failure(listing.last)
+    return ", ".join(line.split()[0] for line in listing.output.splitlines())
 
 
-def _errors(board: Board) -> str:
-    unit_errors = journal.unit_errors(board)
-    # Separately, so that Docker's many errors displace neither an under-voltage nor an error of Salt.
-    groups = [
-        journal.kernel_errors(board),
-        [error for error in unit_errors if error.source != "dockerd"],
-        [error for error in unit_errors if error.source == "dockerd"],
-    ]
-    return "\n".join(line for errors in groups for line in _last_distinct(errors))
-
-
-def _last_distinct(errors: Sequence[journal.JournalError]) -> list[str]:
-    """Return the last MAX_ERRORS errors. Of those that differ only in numbers and IDs, return the last with a count."""
-    similar: dict[str, list[journal.JournalError]] = {}
-    for error in errors:
-        key = re.sub(r"\w*\d\w*", "", error.message)
-        similar[key] = [*similar.pop(key, []), error]  # moves the key to the end
-    groups = list(similar.values())[-MAX_ERRORS:]
-    return [f"{group[-1]} ({len(group)} times)" if len(group) > 1 else str(group[0]) for group in groups]
+def _errors(board: Board) -> list[journal.JournalError]:
+    """Return the last errors of each source, so that Docker's many displace neither an under-voltage nor Salt's."""
+    by_source: dict[str, list[journal.JournalError]] = {}
+    for error in (*journal.kernel_errors(board), *journal.unit_errors(board)):
+        by_source.setdefault(error.source, []).append(error)
+    return [error for errors in by_source.values() for error in errors[-MAX_ERRORS:]]
