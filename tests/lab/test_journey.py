@@ -81,7 +81,7 @@ for file in dashboard.password consul/gossip.key consul/management.token backup/
   head -n 1 $file | awk 1
 done >/run/planted
 {{ sed -n 2p consul/ca-key.pem; docker swarm join-token -q manager; echo {BUCKET}; }} >>/run/planted
-systemd-run --quiet --wait --unit=rpiomega-network-test sed 's/^/error: planted /' /run/planted
+systemd-run --quiet --wait --unit=rpiomega-network-test sed 's/^/error: Hash Sum mismatch /' /run/planted
 cat /run/planted
 rm /run/planted
 """
@@ -566,8 +566,8 @@ def test_verify_doctor_and_status_find_nothing(cluster, tmp_path, monkeypatch):
     cluster.must("doctor", "--report")
     (report,) = (file.read_text() for file in tmp_path.glob("rpiomega-report-*"))
     assert [secret for secret in [*secrets, TOPIC] if secret and secret in report] == []
-    assert re.search(r"\(commit \w+.*rpiomega up: done.*slowest on.*error: planted", report, re.DOTALL), report
-    assert not re.search(r"(?m)^\w[\w ]{14} unknown: ", report), report
+    assert re.search(r"\(commit \w+.*rpiomega up: done.*slowest on.*Hash Sum mismatch", report, re.DOTALL), report
+    assert not re.search(r"(?m)^\w[\w ]{14} error: ", report), report
     status = commands.parsed(cluster.rpiomega("status", "--json"))
     assert status["findings"] == []
     counts = {service["name"]: (service["running"], service["desired"]) for service in status["services"]}

@@ -115,7 +115,6 @@ FUNCTIONS = (
     "rpiomega.node.steps.backup.read_backup_state",
     "rpiomega.node.steps.backup_disk.list_disk_repositories",
     "rpiomega.node.steps.backup_disk.replace_disk_logins",
-    "rpiomega.node.steps.bug_report.hide_secrets",
     "rpiomega.node.steps.bug_report.read_board_report",
     "rpiomega.node.steps.certificate.await_certificate",
     "rpiomega.node.steps.certificate.read_certificate",
