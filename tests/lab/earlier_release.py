@@ -65,7 +65,8 @@ def lab_name(commit):
 
 def start(commit, program):
     """Return the cluster of a release, whose command is `program`."""
-    blank = saved_labs.blank(lab_name(commit), RELEASES[commit], nodes=3, ingress=True, b2=True)
+    # The first release refuses the netplan files of Raspberry Pi OS trixie.
+    blank = saved_labs.blank(lab_name(commit), RELEASES[commit], nodes=3, ingress=True, b2=True, stack="networkd")
 
     def workstation(lab):
         cluster = Workstation(lab, program)
