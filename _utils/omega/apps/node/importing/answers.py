@@ -99,7 +99,7 @@ def _fixed_ports(container: dict[str, Any]) -> list[int]:
 
 def _ask(container: dict[str, Any], port: int) -> PortAnswer:
     service = container["Config"]["Labels"][SERVICE_LABEL]
-    address = _address_of(container)
+    address = address_of(container)
     if address and port not in urls.OTHER_PROTOCOL_PORTS:
         with contextlib.suppress(OSError, ValueError, http.client.HTTPException):
             status, location = _request(address, port)
@@ -119,12 +119,13 @@ def _request(address: str, port: int) -> tuple[int, str]:
             return response.status, response.getheader("Location", "")
 
 
-def _address_of(container: dict[str, Any]) -> str:
+def address_of(container: dict[str, Any]) -> str:
+    """Return the address at which this machine reaches a running container, or ""."""
     mode = container["HostConfig"]["NetworkMode"]
     if mode == "host":
         return "127.0.0.1"
     if mode.startswith("container:"):
         owner = runtime.engine("GET", f"/containers/{mode.removeprefix('container:')}/json")
-        return _address_of(owner) if owner else ""
+        return address_of(owner) if owner else ""
     networks = container["NetworkSettings"]["Networks"]
     return next((networks[name]["IPAddress"] for name in sorted(networks) if networks[name].get("IPAddress")), "")
