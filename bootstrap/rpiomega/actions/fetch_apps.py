@@ -13,9 +13,9 @@ from pydantic import ValidationError
 
 from omega.apps.records import record_store, source_store
 from omega.core import files, layout
-from rpiomega.actions.deploy import stored_sources
+from rpiomega.actions.deploy import deployed_files, stored_sources
 from rpiomega.actions.deploy.stored_sources import StoredSources
-from rpiomega.apps import sources
+from rpiomega.apps import literal_values, sources
 from rpiomega.apps.permissions import OF_WORKSTATION
 from rpiomega.remote import boundary
 from rpiomega.remote.node import Node
@@ -48,8 +48,10 @@ def fetch_apps(session: Session, master: Node, text: str, is_own: bool) -> str:
     entries = {name: _entry(name, stored) for name, stored in usable.items()}
     for name, stored in usable.items():
         _write_files(session, folder, name, stored)
-        if not (is_own and name in listed):
+        takes_entry = not (is_own and name in listed)
+        if takes_entry:
             text = app_list.with_entry(text, name, entries[name])
+        deployed_files.remember_fetched(session, name, stored, entries[name] if takes_entry else None)
     if not is_own:
         for name in listed.keys() - usable.keys():
             session.say(f"apps.{name} is left out: its files were not fetched")
@@ -110,7 +112,8 @@ def _target(folder: Path, path: str) -> Path | None:
     relative = target.relative_to(folder)
     top = relative.parts[0]
     is_hidden = top.startswith(".") and top not in _HIDDEN_SOURCES and not top.startswith(".env.")
-    if is_hidden or top == selection.FILE_NAME or not stored_sources.is_safe(str(relative)):
+    is_reserved = top == selection.FILE_NAME or sources.is_git_head(target.name)
+    if is_hidden or is_reserved or not stored_sources.is_safe(str(relative)):
         return None
     return target
 
@@ -126,7 +129,7 @@ def _write_files(session: Session, folder: Path, name: str, stored: StoredSource
                 session.say(f"{name}: your {path} differs from the deployed one, and is kept")
         else:
             is_env_file = path in stored.env_files
-            if file.is_secret or is_env_file:
+            if file.is_secret or path not in stored.compose_files or literal_values.are_in(file.content):
                 sources.ignore_in_git(folder, [str(target.relative_to(folder))])
             target.parent.mkdir(parents=True, exist_ok=True)
             with files.replacing(str(target)) as stream:

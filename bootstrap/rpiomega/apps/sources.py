@@ -12,32 +12,13 @@ from pathlib import Path
 
 from omega.apps import naming
 from omega.core import files
-from rpiomega.apps import context
+from rpiomega.apps import context, literal_values
 from rpiomega.apps.compose import Project
 from rpiomega.site import selection
 
 MAX_SIZE = 1 << 20  # bytes, of a project's mounted files and build contexts together
 MAX_FILES = 1000  # likewise
 MAX_HASHED = 64 << 20  # bytes; a larger file is compared by its size and time
-_SECRET_FILE = re.compile(r"(?i)\.env(\..*)?|.*\.(env|key|p12|pfx)|.*(passwd|password|secret|token).*|acme\.json")
-_SECRET_NAME = r"(?:pass(?:word|wd|phrase)?|pwd?|psk|secret|token|key|salt|credentials?)(?:_?(?:hash|base))?"
-_REST_OF_MOUNT = r"(?<=:)(?:/|r[ow]\b)"  # as in ./passwd:/etc/passwd:ro
-_REFERENCE = r"\$[{A-Za-z_]|!secret|/run/secrets/|https?://"
-_NOT_LITERAL = rf"""{_REST_OF_MOUNT}|{_REFERENCE}|(?:true|false|yes|no|null)["']?\s*$"""
-_SECRET_TEXT = re.compile(
-    "|".join(
-        (
-            r"PRIVATE KEY-----",
-            rf"define\(\W*\w*{_SECRET_NAME}\W",  # PHP
-            r"\$(?:apr1|2[abxy]|argon2i?d?|[156])\$|\{SHA\}",  # a password's hash
-            r"://[^\s/:@]*:[^\s/@$][^\s/@]*@",
-            rf"""{_SECRET_NAME}["']?[ \t]*(?:=>|=|:(?![?+-]))[ \t]*["']?(?!{_NOT_LITERAL})[^\s"'#]""",
-            rf"""(?:--[\w-]*{_SECRET_NAME}|^[ \t]*\w*(?:password|requirepass))[ \t]+["']?(?!{_NOT_LITERAL})[^\s"'-]""",
-            rf"\$\{{\w*{_SECRET_NAME}:?-[^}}$]",  # a variable's default
-        )
-    ),
-    re.IGNORECASE | re.MULTILINE,
-)
 
 
 @dataclass(frozen=True)
@@ -87,23 +68,39 @@ def digest_of(project: Project, without: Iterable[Path] = ()) -> str:
 
 
 def secrets_of(project: Project) -> list[Path]:
-    """Return the source files that must not get into git. In doubt, a file counts as one."""
+    """Return the files and directories that must not get into git, without the data.
+
+    These are all that the project mounts or that Compose reads, except Compose files without `literal_values`, and
+    the files of a build that only their owner may read.
+    """
+    found = [path for path in _mounted(project) if path.exists()]
     declared = {*project.env_files, *_files_in(project, "secrets")}
-    compose_files = {_absolute(path) for path in project.files}
+    compose_files = set(map(_absolute, project.files))
     for path in _read_by_compose(project):
-        if path not in compose_files and path.suffix not in (".yaml", ".yml", ".json"):  # an `env_file`
-            declared.add(path)
-    return [path for path in files_of(project) if path in declared or _looks_secret(path)]
+        may_be_compose_file = path in compose_files or path.suffix in (".yaml", ".yml")
+        if path in declared or not may_be_compose_file or literal_values.are_in(path.read_bytes()):
+            found.append(path)
+    for path in files_of(project):
+        if not path.stat().st_mode & stat.S_IROTH and not any(map(path.is_relative_to, found)):
+            found.append(path)
+    return list(dict.fromkeys(found))
 
 
 def keep_secrets_out_of_git(site_folder: Path, project: Project) -> list[Path]:
-    """Add the `secrets_of` a project that are in the site folder to its .gitignore, and return them."""
+    """Add a project's data and `secrets_of` to the .gitignore of the site folder. Return the secrets that are in it."""
     folder = site_folder.resolve()
-    secrets = [path for path in secrets_of(project) if path.parent.resolve().is_relative_to(folder)]
-    places = [path.parent.resolve() / path.name for path in secrets]
-    places += [path.resolve() for path in secrets if path.resolve().is_relative_to(folder)]
+
+    def is_inside(path: Path) -> bool:
+        return path.parent.resolve().is_relative_to(folder)
+
+    secrets = secrets_of(project)
+    if any(folder.is_relative_to(path.resolve()) for path in secrets):  # git must still take the site file
+        secrets += files_of(project)
+    paths = list(filter(is_inside, [*secrets, *filter(Path.exists, _written(project))]))
+    places = [path.parent.resolve() / path.name for path in paths]
+    places += [path.resolve() for path in paths if folder in path.resolve().parents]
     ignore_in_git(folder, [str(path.relative_to(folder)) for path in places])
-    return secrets
+    return list(filter(is_inside, secrets))
 
 
 def ignore_in_git(site_folder: Path, paths: Iterable[str]) -> None:
@@ -112,10 +109,9 @@ def ignore_in_git(site_folder: Path, paths: Iterable[str]) -> None:
     selection.ignore_in_git(site_folder, tuple(dict.fromkeys(patterns)))
 
 
-def _looks_secret(path: Path) -> bool:
-    if _SECRET_FILE.fullmatch(path.name) or not path.stat().st_mode & stat.S_IROTH:
-        return True
-    return bool(_SECRET_TEXT.search(path.read_text(errors="replace")))
+def is_git_head(name: str) -> bool:
+    """Return whether a file could make git take its folder for a repository, and run the commands in its `config`."""
+    return name.lower() == "head"  # gitrepository-layout(5); macOS ignores the case
 
 
 def _absolute(path: Path) -> Path:

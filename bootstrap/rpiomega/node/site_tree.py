@@ -31,6 +31,8 @@ def _is_skipped(part: str) -> bool:
     # Git runs the commands in .git/config, and macOS ignores case and invisible characters in names.
     if part.lower() in ("", ".", "..", ".git", ".ds_store", "__pycache__") or not part.isprintable():
         return True
+    if part == "HEAD":  # git would take its folder for a repository
+        return True
     return part.endswith((".swp", "~", files.TEMPORARY))
 
 

@@ -281,26 +281,40 @@ def test_the_sources_have_configuration_but_neither_data_nor_large_files(tmp_pat
 @pytest.mark.parametrize(
     ("line", "is_secret"),
     [
-        ("MYSQL_ROOT_PASSWORD: hunter2", True),
-        ("- API_TOKEN=abc", True),
-        ("URL: postgres://app:hunter2@db/app", True),
-        ("command: redis-server --requirepass hunter2", True),
-        ("users=admin:$$apr1$$abc$$def", True),
-        ("PASSWORD: ${DB_PASSWORD:-hunter2}", True),
-        ("PASSWORD: ${DB_PASSWORD}", False),
-        ("PASSWORD: ${DB_PASSWORD:?set it}", False),
-        ("PASSWORD_FILE: /run/secrets/db", False),
-        ("URL: postgres://app:${PASSWORD}@db/app", False),
-        ("proxy_pass http://web;", False),
-        ("- ./htpasswd:/etc/nginx/htpasswd:ro", False),
-        ("PASSWORD: rose", True),
+        ("environment: {ANY_NAME: hunter2}", True),
+        ("environment: [PIN=1234]", True),
+        ("environment: {image: hunter2}", True),
+        ("environment: {A: '${B:-hunter2}'}", True),
+        ("environment: {URL: 'postgres://app:${PASSWORD}@db/app'}", True),
+        ("command: mysqld -phunter2", True),
+        ("healthcheck: {test: [CMD, check, hunter2]}", True),
+        ("labels: ['users=admin:$$apr1$$abc']", True),
+        ("x-ingress: {name: a, port: 80, basic_auth: 'a:b'}", True),
+        ("build: 'https://me:hunter2@example.org/a.git'", True),
+        ("of_a_later_compose: hunter2", True),
+        ("restart: always  # PASSWORD=hunter2", True),
+        ("environment: {A: '${B}', C: '${D:?set it}', E: true, TZ: Europe/Berlin, F: }", False),
+        ("environment: [A, B=$C]", False),
+        ("volumes: ['./token.txt:/run/password:ro']  # The token.", False),
+        ("x-ingress: {name: a, port: 80}", False),
     ],
 )
-def test_a_file_with_a_literal_password_stays_out_of_git(tmp_path, line, is_secret):
-    path = write(tmp_path, {"compose.yaml": line}) / "compose.yaml"
+def test_a_compose_file_with_a_value_of_its_own_stays_out_of_git(tmp_path, line, is_secret):
+    path = write(tmp_path, {"compose.yaml": f"services:\n  web:\n    image: web\n    {line}\n"}) / "compose.yaml"
     path.chmod(0o644)
     project = compose.Project([path], {section: {} for section in compose.SECTIONS}, {}, "", [])
     assert sources.keep_secrets_out_of_git(tmp_path, project) == ([path] if is_secret else [])
+
+
+def test_git_ignores_all_that_a_project_mounts_whatever_it_contains(tmp_path):
+    text = project_text(volumes=["./config.xml:/a", "./conf:/b:ro", "./db:/db"], build="src", env_file="web")
+    contents = dict.fromkeys(["config.xml", "conf/a", "db/a", "web", "src/Dockerfile"], "")
+    folder = write(tmp_path / "blog", {**contents, "compose.yaml": text})
+    sources.keep_secrets_out_of_git(tmp_path, compose.load([folder / "compose.yaml"]))
+    write(folder, {"conf/later": ""})
+    script = "git init --quiet && git ls-files --others --exclude-standard blog"
+    listed = subprocess.check_output(["sh", "-c", script], cwd=tmp_path, text=True)
+    assert listed.split() == ["blog/compose.yaml", "blog/src/Dockerfile"]
 
 
 def test_the_sources_of_all_apps_leave_room_in_the_masters_archive(tmp_path):
