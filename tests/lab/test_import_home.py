@@ -406,7 +406,8 @@ def test_the_site_folder_has_the_unedited_projects(imported):
     for path, text in lived_in.owners_files().items():
         copy = imported.lab.folder / "apps" / path
         if path.split("/")[0] in imported.apps and "compose.y" in path:
-            assert f"apps/{path}" in for_git
+            assert copy.exists()
+            assert (f"apps/{path}" in for_git) == (path.split("/")[0] in ("mqtt", "proxy"))  # the others have values
         if copy.exists():
             assert copy.read_text() == text, path
 

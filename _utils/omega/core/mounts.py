@@ -24,6 +24,7 @@ class MountedFileSystem(NamedTuple):
     point: str
     kind: str
     options: frozenset[str]
+    source: str = ""  # such as /dev/sda1 or nas:/films
 
 
 def table(pid: str = "self") -> dict[str, MountedFileSystem]:
@@ -41,9 +42,9 @@ def table(pid: str = "self") -> dict[str, MountedFileSystem]:
 def _parse(line: str) -> MountedFileSystem:
     of_mount, _, of_file_system = line.partition(" - ")
     device, root, point, mount_options = of_mount.split()[2:6]
-    kind, *_source, file_system_options = of_file_system.split()
+    kind, *source, file_system_options = of_file_system.split()
     options = frozenset(f"{mount_options},{file_system_options}".split(","))
-    return MountedFileSystem(device, plain(root), plain(point), kind, options)
+    return MountedFileSystem(device, plain(root), plain(point), kind, options, plain("".join(source)))
 
 
 def mount_point(path: str, points: Iterable[str]) -> str:

@@ -169,10 +169,7 @@ def test_projects_come_from_another_host_together_with_what_they_share(site):
     in_git = subprocess.check_output(
         ["git", "ls-files", "-o", "--exclude-standard", "apps"], cwd=site.folder, text=True
     )
-    assert "apps/films/compose.yaml" in in_git
-    for path in in_git.split():
-        assert "hunter2" not in (site.folder / path).read_text()
-        assert "owner:secret" not in (site.folder / path).read_text()
+    assert in_git == ""  # even the Compose files have values
 
 
 @pytest.mark.long

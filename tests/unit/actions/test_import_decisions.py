@@ -1,22 +1,26 @@
 """What `import` decides from a project's files and containers. The old host is a directory of this machine."""
 
 import os
+import subprocess
 from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
 import yaml
 
-from omega.apps.node.importing import originals, survey
-from omega.apps.node.importing.survey import Container, Mount, Original, PathFacts, Survey
+from omega.apps.node.importing import originals, settings, survey
+from omega.apps.node.importing.survey import Container, HostFile, Image, Mount, Original, PathFacts, Survey
 from omega.core import rpc
+from omega.core.errors import Refused
 from omega.plans.importing import Transfer
-from rpiomega.actions.importing import data, fetch, override
+from rpiomega.actions.importing import comparison, data, fetch, findings, override
 from rpiomega.actions.importing.candidate import Candidate, OldHost
 from rpiomega.actions.importing.data import COPIED, EXTERNAL, FOUND, HOST_PATH, IN_FOLDER, STAYS, DataPath
 from rpiomega.actions.importing.destination import Destination, without_nested
-from rpiomega.actions.importing.examine import Examination
+from rpiomega.actions.importing.examine import Examination, _pins_of
+from rpiomega.apps import sources as site_sources
 from rpiomega.apps.app import convert
+from rpiomega.apps.compose import Project
 from rpiomega.errors import BadInput
 
 FOLDER = "/home/pi/shop"
@@ -41,6 +45,26 @@ class Host:
         return {path.removeprefix(self.root): value for path, value in found.items()}
 
 
+def container(name="shop-web-1", config=(), host_config=(), **fields):
+    """Return a container of the service web. tests/modules/apps/test_import_comparison.py has real ones."""
+    details = {"Config": {"Image": "web", **dict(config)}, "HostConfig": dict(host_config)}
+    found = settings.flatten({**details, "Networks": {f"{name.partition('-')[0]}_default": {}}})
+    return Container(name, **{"state": "running", "service": "web", "image": "web", "settings": found, **fields})
+
+
+def project_of(**services):
+    """Return what Compose makes of these services."""
+    services = {name: {"image": "web", "networks": {"default": None}, **item} for name, item in services.items()}
+    model = {"name": "shop", "services": services, "networks": {"default": {"name": "shop_default"}}, "volumes": {}}
+    return Project([], model, {}, "", [])
+
+
+def judged(containers, **service):
+    candidate = Candidate(Original("shop", FOLDER, [], [], containers))
+    findings.add(candidate, project_of(web=service))
+    return candidate
+
+
 @pytest.fixture
 def host(tmp_path):
     return Host(tmp_path / "old")
@@ -50,20 +74,23 @@ def host(tmp_path):
 def examine(host, tmp_path):
     """`examine(service, mounts, ...)`: the candidate of the project shop, as read from a site folder."""
 
-    def run(service, mounts=(), sizes=None, others=(), is_in_place=False, sections=None, **container):
+    def run(service, mounts=(), sizes=None, others=(), is_in_place=False, sections=None, name="shop", **config):
         compose = {"services": {"web": {"image": "web", **service}}, **(sections or {})}
         host.write(f"{FOLDER}/compose.yaml", yaml.safe_dump(compose))
-        running = Container("shop-web-1", "running", "web", **{"image": "web", **container}, mounts=list(mounts))
-        original = Original("shop", FOLDER, [f"{FOLDER}/compose.yaml"], [], [running])
-        files, project = fetch.fetch_project(fetch.Mirror(host, "old", tmp_path / "mirror"), original, [])
+        running = container(name=f"{name}-web-1", mounts=list(mounts), config=config)
+        original = Original(name, FOLDER, [f"{FOLDER}/compose.yaml"], [], [running])
+        files, project = fetch.fetch_project(fetch.Mirror(host, "old", tmp_path / "mirror"), original)
         candidate = Candidate(original, files=files, data=data.collect(original, project))
-        candidate.problems += override.problems(original, project)
         for item in candidate.data:
             kind = "file" if os.path.isfile(host.root + item.origin) else "directory"
             item.facts = PathFacts(item.origin, kind, True, size=(sizes or {}).get(item.origin, 1))
         data.choose_places(candidate.data, original, project, others, is_in_place)
         override.complete(candidate, files, project)
+        findings.add(candidate, project)
         fetch.fetch_mounted(files, candidate.data)
+        fetch.fetch_contexts(files, project, candidate.data)
+        (tmp_path / "site").mkdir(exist_ok=True)
+        site_sources.ignore_in_git(tmp_path / "site", files.for_git_to_ignore(candidate.override))
         files.write(tmp_path / "site", candidate.override)
         candidate.load(tmp_path / "site")
         return candidate
@@ -119,7 +146,9 @@ def test_the_values_that_run_count_and_the_shell_has_no_say(examine, host, monke
     host.write("/home/pi/.env", "FROM_FILE=a\n")
     service = {"env_file": ["../.env"], "environment": {"FROM_SHELL": "${FROM_SHELL}", "OWN": "${FROM_FILE:-b}"}}
     running = {"FROM_FILE": "a", "FROM_SHELL": "pa$$word", "OWN": "b"}
-    assert examine(service, environment=running).project.services["web"]["environment"] == running
+    candidate = examine(service, Env=[f"{key}={value}" for key, value in running.items()])
+    assert candidate.project.services["web"]["environment"] == running
+    assert candidate.problems == []
 
 
 def test_configuration_gets_to_the_site_folder_and_data_does_not(examine, host, tmp_path):
@@ -142,12 +171,100 @@ def test_a_file_of_the_owner_in_the_site_folder_is_never_replaced(examine, tmp_p
     assert own.read_text() == "mine"
 
 
+def test_each_project_has_a_folder_of_its_own_and_reads_no_file_of_another(examine, host, tmp_path):
+    host.write(f"{FOLDER}/.env", "PASSWORD=first\n")
+    service = {"environment": {"PASSWORD": "${PASSWORD:-}"}}
+    examine(service)
+    os.remove(f"{host.root}{FOLDER}/.env")
+    second = examine(service, name="blog")
+    assert second.project.services["web"]["environment"] == {"PASSWORD": ""}
+    assert list(second.files.conflicts(tmp_path / "site")) == []
+    (tmp_path / "site/apps/blog/.env").write_text("PASSWORD=of an earlier project\n")
+    assert ".env" in "".join(second.files.conflicts(tmp_path / "site"))
+
+
+@pytest.mark.parametrize("head", ["HEAD", "head"])
+def test_a_folder_that_git_would_take_for_a_repository_is_refused(examine, host, tmp_path, head):
+    for name in (head, "config", "objects/a", "refs/a"):
+        host.write(f"{FOLDER}/conf/{name}", "")
+    candidate = examine({"volumes": ["./conf:/conf:ro"]}, [Mount("/conf", False, f"{FOLDER}/conf")])
+    assert f"conf/{head}" in "".join(candidate.files.conflicts(tmp_path / "empty"))
+
+
+@pytest.mark.parametrize(("environment", "shared"), [({"A": "${A}"}, ["apps/shop/compose.yaml"]), ({"A": "b"}, [])])
+def test_git_gets_only_a_compose_file_without_values(examine, host, tmp_path, environment, shared):
+    for name in (".env", "config.xml", "token.txt", "conf/a", "src/Dockerfile", "src/settings.py"):
+        host.write(f"{FOLDER}/{name}", "A=b\n")
+    names = ("config.xml", "token.txt", "conf")
+    service = {"volumes": [f"./{name}:/{name}:ro" for name in names], "build": "src", "environment": environment}
+    examine(service, [Mount(f"/{name}", False, f"{FOLDER}/{name}") for name in names], Env=["A=from the shell"])
+    script = "git init --quiet && git ls-files --others --exclude-standard apps"
+    assert subprocess.check_output(["sh", "-c", script], cwd=tmp_path / "site", text=True).split() == shared
+
+
 @pytest.mark.parametrize(
-    ("service", "container"),
-    [({}, {"image": "web:1"}), ({"ports": ["81:80"]}, {"ports": ["82/tcp"]}), ({"volumes": ["./new:/new"]}, {})],
+    "answer", [{"/a": HostFile(0, "x")}, {"/a": HostFile(0, "ü")}, {"/a": HostFile(0, ""), "/a/b": HostFile(0, "")}]
 )
-def test_files_that_do_not_describe_the_containers_are_a_problem(examine, service, container):
-    assert examine(service, **container).problems
+def test_a_malformed_file_of_the_host_gets_a_message(tmp_path, answer):
+    mirror = fetch.Mirror(SimpleNamespace(query=lambda *_: answer), "old", tmp_path)
+    with pytest.raises(BadInput, match="/a"):
+        mirror.fetch(["/a", "/a/b"])
+
+
+def test_values_from_a_shell_are_refused_by_their_keys_and_not_shown():
+    config = {"Cmd": ["--password", "tulip"], "User": "1000"}
+    running = container(config=config, host_config={"OfALaterDocker": {"Mode": "tulip"}, "Unused": False})
+    problems = "".join(judged([running], command=["--password", ""], user="0").problems)
+    assert "Config.Cmd, Config.User, HostConfig.OfALaterDocker.Mode" in problems
+    assert "tulip" not in problems
+    assert "Unused" not in problems
+
+
+def test_a_limit_that_the_old_kernel_has_dropped_is_printed_and_another_one_refused():
+    candidate = judged([container()], mem_limit="1000")
+    assert not candidate.problems
+    assert "HostConfig.Memory" in "".join(candidate.notes)
+    assert judged([container(host_config={"Memory": 2000})], mem_limit="1000").problems
+
+
+def test_a_second_container_of_a_service_is_refused():
+    volume = Mount("/data", True, "/var/lib/docker/volumes/a/_data", "a")
+    containers = [container(mounts=[volume]), container("shop-web-2", mounts=[replace(volume, volume="b")])]
+    assert "shop-web-2" in "".join(judged([containers[0], replace(containers[1], state="created")]).problems)
+    assert "Mounts./data" in "".join(judged(containers, scale=2).problems)
+
+
+def test_an_image_that_no_name_means_any_more_is_refused():
+    def pins(*containers):
+        return _pins_of(Candidate(Original("shop", FOLDER, [], [], containers)), project_of(web={}, job={}))
+
+    pulled = container(digest="sha256:1", is_image_replaced=True)
+    assert pins(pulled) == {"web": "web@sha256:1"}
+    assert pins(container()) == {"web": "web"}
+    for containers in ([container(is_image_replaced=True)], [pulled, container(service="job", digest="sha256:2")]):
+        with pytest.raises(Refused, match="Image"):
+            pins(*containers)
+
+
+@pytest.mark.parametrize(
+    ("changes", "key"),
+    [
+        ({}, ""),
+        ({"architecture": "arm64", "layers": ["a", "b", "c", "d"]}, ""),
+        ({"layers": ["debian", "postgres 17", "c", "d"]}, "base image"),
+        ({"settings": {"Config.Env.PG_MAJOR": ["17"]}}, "Config.Env.PG_MAJOR"),
+    ],
+)
+def test_a_new_build_needs_the_base_image_of_the_one_that_runs(changes, key):
+    dockerfile = "FROM go AS a\nRUN a\nRUN b\nFROM postgres as b\nRUN a \\\n run\nFROM b\nENV A=1\ncopy --from=a / /"
+    project = project_of(web={"build": {"context": "/", "dockerfile_inline": dockerfile}})
+    runs = Image("1", "amd64", ["debian", "postgres 16", "a", "b"], {"Config.Env.PG_MAJOR": ["16"]})
+    original = Original("shop", FOLDER, [], [], [container(config={"Env": ["PG_MAJOR=16"]}, runs=runs)])
+    assert comparison.compare(original, project.model) == []
+    built = replace(runs, **{"id": "2", "layers": ["debian", "postgres 16", "c", "d"], **changes})
+    problems = "".join(findings.of_builds(original, project, {"web": ("web", built)}))
+    assert key in problems
+    assert bool(problems) == bool(key)
 
 
 @pytest.mark.parametrize("path", ["/home/../../x", "relative", "/a/./b", "/a/.."])
@@ -182,15 +299,17 @@ def test_a_host_cannot_reopen_the_import_of_a_listed_app():
     assert not is_imported(set())
 
 
-def destination(items, there, node="pi1", free=10**12):
-    """Return the node for a project with these `DataPath`s. `there`: {path: whether the node has files in it}."""
+def destination(items, there, node="pi1", free=10**12, records=(), projects=()):
+    """Return the node for a project with these `DataPath`s. `there`: {path: False, "same" or "other" files in it}."""
 
-    def answer(_node, function, *arguments):
+    def answer(machine, function, *arguments):
+        if function is survey.fingerprint:
+            return there[arguments[0]] if machine == node else "same"
         if function is survey.describe:
-            return {path: PathFacts(path, "directory", there.get(path, False), free=free) for path in arguments[0]}
-        return {"read": Survey([]), "for_departure": SimpleNamespace(trees=[]), "read_all": []}[function.__name__]
+            return {path: PathFacts(path, "directory", bool(there.get(path)), free=free) for path in arguments[0]}
+        return {"read": Survey(projects), "for_departure": SimpleNamespace(trees=[]), "read_all": []}[function.__name__]
 
-    cluster = SimpleNamespace(query=answer, call=answer, read_app_records=dict)
+    cluster = SimpleNamespace(query=answer, call=answer, read_app_records=lambda: dict(records))
     candidate = Candidate(Original("shop", FOLDER, [], [], []), data=items)
     return Destination(cluster, OldHost("pi0", Survey([]), is_node=True), node, [candidate])
 
@@ -204,10 +323,13 @@ def media(**fields):
     ("item", "has_files", "node", "fate", "is_refused"),
     [
         (media(), False, "pi1", COPIED, False),
-        (media(), True, "pi0", STAYS, False),
+        (media(), "same", "pi0", STAYS, False),
         (media(place=IN_FOLDER), False, "pi0", COPIED, False),
-        (media(), True, "pi1", FOUND, True),
-        (media(is_writable=False), True, "pi1", FOUND, False),
+        (media(), "same", "pi1", FOUND, True),
+        (media(is_writable=False), "same", "pi1", FOUND, False),
+        (media(is_writable=False), "other", "pi1", FOUND, True),
+        (media(facts=PathFacts("/srv/media", "directory", True, is_share=True)), "same", "pi1", FOUND, False),
+        (media(facts=PathFacts("/srv/media", "directory", True, is_share=True)), "other", "pi1", FOUND, True),
         (media(facts=PathFacts("/srv/media", "directory", True, is_share=True)), False, "pi1", FOUND, True),
         (media(origin="", volume="nas", place=EXTERNAL), False, "pi1", FOUND, True),
     ],
@@ -224,6 +346,26 @@ def test_an_app_never_starts_on_other_data_or_none(item, has_files, node, fate, 
 def test_a_copy_to_a_path_of_the_system_needs_a_permission_even_if_it_is_only_read(path, is_asked):
     item = media(origin=path, is_writable=False)
     assert bool(destination([item], {}).permissions([item])) == is_asked
+
+
+@pytest.mark.parametrize(("handover", "is_refused"), [(None, True), (originals.Handover("finished", "pi1"), False)])
+def test_the_files_of_an_app_count_as_the_originals_only_if_an_import_has_brought_them(handover, is_refused):
+    films = Original("films", "/films", [], [], [Container("a", "exited", mounts=[Mount("/m", True, "/srv/media")])])
+    record = SimpleNamespace(node="pi1", version=SimpleNamespace(paths=lambda: ["/srv/media"]))
+    projects = [replace(films, handover=handover)]
+    node = destination(
+        [media(is_writable=False)], {"/srv/media": "other"}, records={"films": record}, projects=projects
+    )
+    assert bool(node.problems()) == is_refused
+
+
+def test_a_copy_has_the_same_fingerprint_until_a_file_differs(host):
+    for root in ("/a", "/b"):
+        host.write(f"{root}/conf/site", "allow")
+    assert survey.fingerprint(f"{host.root}/a") == survey.fingerprint(f"{host.root}/b")
+    host.write("/b/conf/site", "deny!")
+    assert survey.fingerprint(f"{host.root}/a") != survey.fingerprint(f"{host.root}/b")
+    assert survey.fingerprint(f"{host.root}/a/conf/site") != survey.fingerprint(f"{host.root}/b/conf/site")
 
 
 def test_data_that_does_not_fit_is_refused():

@@ -11,6 +11,7 @@ from omega.apps.mounts import Mount
 from omega.apps.node.checkpoints import proposals, store
 from omega.apps.node.checkpoints.model import INCOMING
 from omega.apps.node.importing import arrival, survey
+from omega.apps.node.importing.survey import PathFacts
 from omega.apps.node.transfer import rsync
 from omega.apps.permissions import ROOT
 from omega.apps.trees import Tree, covered, outermost
@@ -35,7 +36,7 @@ class Destination:
         self._node = node
         self._group = [candidate for candidate in group if not candidate.is_resumed]
         self._is_in_place = host.is_node and host.name == node
-        self._survey = host.survey if self._is_in_place else cluster.query(node, survey.read)
+        self._survey = host.survey if self._is_in_place else cluster.query(node, survey.read, [])
         paths = [naming.folder_of(candidate.name) for candidate in self._group]
         if not self._is_in_place:
             paths += [DOCKER_VOLUMES, *(_path_of(item) for item in self._data() if item.place == HOST_PATH)]
@@ -60,21 +61,37 @@ class Destination:
         if item.place == EXTERNAL:
             return self._fate_of_volume(item)
         there = self._paths[_path_of(item)]
-        if item.facts.is_share or there.is_share or item.facts.kind not in ("file", "directory"):
-            if not there.has_content and not there.is_share and item.facts.kind:
-                self._problems.append(f"{item.label} is a share or a socket; provide it on {self._node} first")
-            return FOUND
-        if not there.has_content or self._is_leftover(there.real):
+        is_elsewhere = item.facts.is_share or there.is_share or item.facts.kind not in ("file", "directory")
+        if not is_elsewhere and (not there.has_content or self._is_leftover(there.real)):
             return COPIED
-        is_written = any(other.is_writable and other.origin == item.origin for other in self._data())
-        if is_written and not self._is_used_by_an_app(_path_of(item)):
-            self._problems.append(f"{self._node} already has other data in {item.label}; rename or remove that first")
+        if not there.has_content and not there.is_share:
+            if item.facts.kind:
+                self._problems.append(f"{item.label} is a share or a socket; provide it on {self._node} first")
+        elif not self._has_the_same(item, there):
+            hint = "mount the same share there" if is_elsewhere else "rename or remove that first"
+            self._problems.append(f"{self._node} already has other data in {item.label}; {hint}")
         return FOUND
+
+    def _has_the_same(self, item: DataPath, there: PathFacts) -> bool:
+        """Return whether the node's own path can take the place of the original's."""
+        if item.facts.share and item.facts.share == there.share:
+            return True
+        is_written = any(other.is_writable and other.origin == item.origin for other in self._data())
+        is_in_use = any(candidate.original.is_active for candidate in self._group)
+        if not (is_written and is_in_use) and self._was_brought_by_an_import(item):
+            return True
+        if is_written and not (item.facts.is_share or there.is_share):  # the two would part with the next write
+            return False
+        original = self._cluster.call(self._host.name, survey.fingerprint, item.origin)
+        return original == self._cluster.call(self._node, survey.fingerprint, there.real)
 
     def _fate_of_volume(self, item: DataPath) -> str:
         if not item.is_plain_volume:
-            if self._is_external(item) and item.volume not in self._survey.volumes:
+            there = self._survey.volumes.get(item.volume)
+            if there is None and self._is_external(item):
                 self._problems.append(f"{item.label} has a driver or options; create it on {self._node} first")
+            elif there is not None and there != self._host.survey.volumes.get(item.volume):
+                self._problems.append(f"{self._node} has a {item.label} with other options; remove that first")
             return FOUND
         if item.volume not in self._survey.volumes:
             return COPIED
@@ -94,10 +111,17 @@ class Destination:
     def _is_leftover(self, path: str) -> bool:
         return covered(path, self._former)
 
-    def _is_used_by_an_app(self, path: str) -> bool:
-        """An earlier import may have brought a shared path, whose copy on the node then counts."""
-        records = self._cluster.read_app_records().values()
-        return any(record.node == self._node and path in record.version.paths() for record in records)
+    def _was_brought_by_an_import(self, item: DataPath) -> bool:
+        """Another project of the host may have brought a shared path, whose copy on the node then counts."""
+        users = []
+        for name, record in self._cluster.read_app_records().items():
+            if record.node == self._node and any(within(_path_of(item), path) for path in record.version.paths()):
+                users.append(name)
+        for original in self._cluster.call(self._host.name, survey.read, users).projects if users else ():
+            has_path = any(mount.path and within(item.origin, mount.path) for mount in original.mounts)
+            if has_path and original.handover and not original.is_active:
+                return True
+        return False
 
     def problems(self) -> list[str]:
         """Return why the group cannot come to this node, each with a hint."""
@@ -111,7 +135,7 @@ class Destination:
             yield f"{self._node} has earlier data of {candidate.name}, which is set aside: see `rpiomega kept ls`"
         for item in candidate.data:
             if item.fate == FOUND and item.place == HOST_PATH and not item.facts.is_share:
-                yield f"{self._node} has its own {item.label}, which is not compared with the original"
+                yield f"{self._node} has {item.label} already, and the app gets that copy"
 
     def permissions(self, data: Sequence[DataPath]) -> dict[str, str]:
         """Return {name: effect} for the copies that could take the node over, however the project mounts them."""

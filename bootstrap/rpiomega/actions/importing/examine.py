@@ -21,11 +21,12 @@ from omega.core import image_names
 from omega.core.errors import Failure
 from omega.core.service_data import is_system_path, within
 from omega.plans.facts import manager_logins
+from omega.plans.importing import AGAIN
 from rpiomega.actions.deploy import listing, records, run
 from rpiomega.actions.deploy.app import AppDeployment, DeployRequest, ImportedFrom
 from rpiomega.actions.deploy.cluster import SshCluster
 from rpiomega.actions.deploy.lock import DeploymentLock
-from rpiomega.actions.importing import data, fetch, override
+from rpiomega.actions.importing import data, fetch, findings, override
 from rpiomega.actions.importing.candidate import Candidate, OldHost
 from rpiomega.actions.importing.destination import Destination
 from rpiomega.actions.importing.proxy import ProxyImport
@@ -131,12 +132,10 @@ class Examination:
             if deployed and not (candidate.is_resumed and self._is_from_an_import(deployed.source)):
                 hint = f"remove that with `rpiomega rm {original.name}`, which keeps its data, or rename the project"
                 raise BadInput(f"the cluster already has an app or a stack {original.name}", hint)
-            others = [other for other in self.host.survey.projects if other is not original]
-            candidate.files, project = fetch.fetch_project(self._mirror, original, others)
-            candidate.problems += override.problems(original, project)
-            candidate.notes += override.differences(original, project)
+            candidate.files, project = fetch.fetch_project(self._mirror, original)
             self._read_data(candidate, project)
             override.complete(candidate, candidate.files, project)
+            findings.add(candidate, project)
             candidate.left = data.left_behind(original, candidate.data, self._with_content(candidate.files.written))
             fetch.fetch_mounted(candidate.files, candidate.data)
             fetch.fetch_contexts(candidate.files, project, candidate.data)
@@ -149,7 +148,7 @@ class Examination:
         others = [other for other in others if other.is_proxy or self.is_imported(other.original)]
         for other in others:
             with _noting_problems(other):
-                _, other.project = fetch.fetch_project(self._mirror, other.original, [])
+                _, other.project = fetch.fetch_project(self._mirror, other.original)
         return others
 
     def _is_handed_over(self, original: Original) -> bool:
@@ -189,7 +188,6 @@ class Examination:
         if candidate.problems or not candidate.files:
             return
         candidate.problems += candidate.files.conflicts(listing.site_folder(self.cluster.session))
-        candidate.problems += candidate.files.conflicts(self._site_folder)
         candidate.files.write(self._site_folder, candidate.override)
         candidate.load(self._site_folder)
         if candidate.override:
@@ -275,6 +273,7 @@ class Examination:
     def _notes_on_the_move(self, candidate: Candidate) -> Iterator[str]:
         if self.is_in_place:
             return
+        yield from findings.of_another_machine(candidate.original, candidate.node)
         host = self.host
         containers = candidate.original.containers
         if ports := sorted({port for container in containers for port in container.ports}):
@@ -304,12 +303,35 @@ class Examination:
         muted = _Muted.of(session, session.site_file.parent, dry_run=False)
         session.say(f"getting the images of {candidate.name} on {candidate.node}")
         try:
-            return self._prepare(muted, candidate, lock)
+            deployment = self._prepare(muted, candidate, lock)
         except Failure:
             session.say(*muted.lines)  # such as those of a build
             raise
         finally:
             muted.is_muted = False
+        if not candidate.is_resumed:
+            self._require_same_builds(candidate, deployment)
+        return deployment
+
+    def _require_same_builds(self, candidate: Candidate, deployment: AppDeployment) -> None:
+        """A base image may have moved on to a version that converts the data. Raise Refused."""
+        assert candidate.project
+        version = deployment.facts.record.version
+        built = {}
+        for name, builder in deployment.builds.users.items():
+            image = version.located(version.services[name]["image"])
+            built[name] = (builder, self.cluster.query(candidate.node, survey.read_image, image))
+        if built and (problems := list(findings.of_builds(candidate.original, candidate.project, built))):
+            raise Refused("other_image", "; ".join(problems), f"on {self.host.name}, {findings.REBUILD}")
+
+    def require_same_containers(self, group: Group) -> None:
+        """An updater may have replaced a container since the table was printed. Raise Refused."""
+        names = [candidate.name for candidate in group if not candidate.is_resumed]
+        examined = {original.name: original for original in self.host.survey.projects if original.name in names}
+        for original in self.cluster.call(self.host.name, survey.read, names).projects:
+            if original.name not in examined or _ids(original) != _ids(examined[original.name]):
+                cause = f"the containers of {original.name} have changed since they were compared"
+                raise Refused("changed", cause, AGAIN)
 
     def _prepare(self, session: Session, candidate: Candidate, lock: DeploymentLock) -> AppDeployment:
         assert candidate.project
@@ -333,10 +355,7 @@ class Examination:
 
     def _choose_images(self, candidate: Candidate, project: Project) -> dict[str, str]:
         """Return the pins of the images that run, except those that have to be built instead. Raise Refused."""
-        pins = {}
-        for container in candidate.original.containers:
-            if image := project.services.get(container.service, {}).get("image"):
-                pins[image] = f"{image}@{container.digest}" if container.digest and "@" not in image else image
+        pins = _pins_of(candidate, project)
         keys = set(map(image_names.login_key, pins)) if self.request.with_registry_auth else set()
         logins = manager_logins(self.cluster, keys)
         available = self.cluster.query(candidate.node, images.inspect, list(pins.values()), logins)
@@ -353,12 +372,33 @@ class Examination:
         version = convert(project).version
         paths = [path for path in version.data_paths() if not within(path, naming.folder_of(version.name))]
         guesses = self.cluster.query(self.host.name, libraries.suggest, version.without_settings(), paths)
-        return {path: ownership.LIBRARY if guesses.get(path) else ownership.OWN for path in paths}
+        return {path: ownership.LIBRARY if guesses.get(path) else libraries.UNDECIDED for path in paths}
 
 
 def _is_in_use(original: Original) -> bool:
     """Whether a project runs, or an import that has not finished has stopped it."""
     return original.is_active or (original.handover is not None and original.handover.phase != originals.FINISHED)
+
+
+def _ids(original: Original) -> set[str]:
+    return {container.id for container in original.containers}
+
+
+def _pins_of(candidate: Candidate, project: Project) -> dict[str, str]:
+    """Return {image of the files: a name for the one that runs}. Raise Refused if no name means that image."""
+    pins: dict[str, str] = {}
+    for container in candidate.original.containers:
+        if container.service not in project.services:
+            continue
+        image = project.services[container.service].get("image")
+        pin = f"{image}@{container.digest}" if image and container.digest and "@" not in image else image
+        is_nameless = container.image.startswith("sha256:") and container.image != image
+        is_lost = (container.is_image_replaced or is_nameless) and not (image and container.digest)
+        is_ambiguous = image and pins.setdefault(image, pin) != pin
+        if (is_lost or is_ambiguous) and not candidate.is_resumed:
+            cause = f"service {container.service}: its Image is no longer the one that {image or container.image} means"
+            raise Refused("other_image", cause, findings.RECREATE)
+    return pins
 
 
 def _joins_a_container(version: AppVersion) -> bool:

@@ -9,18 +9,19 @@ import os
 import posixpath
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field
-from pathlib import Path, PurePosixPath
+from pathlib import Path
 from typing import Any
 
 import yaml
 
 from omega.apps.node.importing import survey
 from omega.apps.node.importing.survey import Original
-from omega.core import compose_file, files, routes, units
+from omega.apps.records import record_store
+from omega.core import compose_file, files, units
 from omega.core.service_data import within
 from omega.plans.cluster import Cluster
 from rpiomega.actions.importing.data import IN_FOLDER, DataPath
-from rpiomega.apps import compose, inputs, permissions, sources
+from rpiomega.apps import compose, inputs, literal_values, permissions, sources
 from rpiomega.apps.compose import Project
 from rpiomega.errors import BadInput
 
@@ -52,11 +53,16 @@ class Mirror:
         return f"/{Path(path).relative_to(self._folder)}"
 
     def fetch(self, paths: Iterable[str]) -> list[str]:
-        """Copy those of some paths that are files, and return them."""
-        paths = [path for path in paths if not _OF_GIT.intersection(path.split("/"))]
+        """Copy those of some paths that are files, and return them. Raise BadInput."""
+        paths = [path for path in paths if not _OF_GIT.intersection(path.lower().split("/"))]
         found = self._cluster.query(self._host, survey.read_files, paths) if paths else {}
         for path in found.keys() & set(paths):
-            _write(self.path_of(path), base64.b64decode(found[path].content), found[path].mode)
+            try:
+                _write(self.path_of(path), base64.b64decode(found[path].content, validate=True), found[path].mode)
+            except (ValueError, OSError) as error:  # such as a file below another file
+                cause = error.strerror if isinstance(error, OSError) else "its content is not valid base64"
+                hint = "run the same command again; if it persists, that host may be compromised"
+                raise BadInput(f"cannot save {path} of {self._host}: {cause}", hint) from None
         return [path for path in paths if path in found]
 
     def fetch_tree(self, root: str, excluded: Collection[str], limit: int) -> list[str] | None:
@@ -84,18 +90,15 @@ def _batches(sizes: dict[str, int]) -> Iterator[list[str]]:
 @dataclass
 class ProjectFiles:
     """
-    The files of a project. In the site folder, they keep their places relative to each other.
+    The files of a project. They get the folder apps/NAME, and keep their places relative to each other.
 
     :param places: {path on the host: the path under which it is kept}, which is the same for most
-    :param depth: how many parts of its folder's path tell the project from the host's others
     :param changing: the files that the app writes
     :param written: the paths that its services mount writable, also those of inactive profiles
     """
 
     original: Original
     mirror: Mirror
-    depth: int = 1
-    override_name: str = OVERRIDE_FILE
     places: dict[str, str] = field(default_factory=dict)
     changing: set[str] = field(default_factory=set)
     profiles: list[str] = field(default_factory=list)
@@ -105,58 +108,100 @@ class ProjectFiles:
         """Add files that the mirror has."""
         self.places |= {path: path for path in paths}
 
-    def site_path(self, path: str) -> str:
-        """Return the place of a host's path, relative to the site folder."""
-        above = PurePosixPath(self.original.folder).parts[: -self.depth] or ("/",)
-        root = posixpath.commonpath([posixpath.join(*above), *map(posixpath.dirname, self.places.values())])
-        return posixpath.normpath(posixpath.join(APPS, posixpath.relpath(path, root)))
+    @property
+    def folder(self) -> str:
+        """The project's own folder, relative to the site folder."""
+        return f"{APPS}/{self.original.name}"
+
+    def site_paths(self) -> dict[str, str]:
+        """Return {path on the host: its place relative to the site folder}, also for the `_override`."""
+        places = {**self.places, self._override: self._override}
+        root = posixpath.commonpath([posixpath.dirname(place) for place in places.values()])
+        return {path: f"{self.folder}/{posixpath.relpath(place, root)}" for path, place in places.items()}
+
+    @property
+    def _override(self) -> str:
+        """Where the override file would be on the host. A project that was imported before may have one already."""
+        path = posixpath.join(self.original.folder, OVERRIDE_FILE)
+        while path in self.places:
+            path = path.removesuffix(".yaml") + ".import.yaml"
+        return path
 
     @property
     def override_path(self) -> str:
         """The path of the override file, relative to the site folder."""
-        return self.site_path(f"{self.original.folder}/{self.override_name}")
+        return self.site_paths()[self._override]
 
     def conflicts(self, site_folder: Path) -> Iterator[str]:
-        """Yield why the files cannot be written to a site folder: none of the owner's is replaced."""
-        for path, place in self.places.items():
-            target = site_folder / self.site_path(place)
-            if not os.path.lexists(target) or path in self.changing:
-                continue
-            if not target.is_file() or target.read_bytes() != self.mirror.path_of(path).read_bytes():
-                yield f"{target} exists already, and differs from {path}; move it away"
-        override = site_folder / self.override_path
-        if override.exists() and not override.read_text(errors="replace").startswith(self._header):
-            yield f"{override} belongs to another project; move it away"
+        """Yield why the files cannot be written to a site folder: none of the owner's is replaced, or read."""
+        targets = {site_folder / place: path for path, place in self.site_paths().items()}
+        for target, path in targets.items():
+            if sources.is_git_head(target.name):
+                yield f"git would take the folder of {path} for a repository, and obey it; move that out of the project"
+        folder = site_folder / self.folder
+        for target in (folder, *sorted(folder.rglob("*"))):
+            is_folder = target.is_dir() and not target.is_symlink() and target not in targets
+            if os.path.lexists(target) and not is_folder and not self._is_own(target, targets.get(target)):
+                yield f"{target} exists already, and is not the project's present file; move {folder} away"
+                return
+
+    def _is_own(self, target: Path, path: str | None) -> bool:
+        """Return whether an earlier import of this project has written a file."""
+        if not path or not target.is_file():
+            return False
+        if path == self._override:
+            return target.read_text(errors="replace").startswith(self._header)
+        return path in self.changing or target.read_bytes() == self.mirror.path_of(path).read_bytes()
 
     @property
     def _header(self) -> str:
         return OVERRIDE_HEADER.format(name=self.original.name)
 
+    def _override_text(self, override: dict[str, Any]) -> str:
+        return self._header + yaml.safe_dump(compose_file.escaped(override))
+
+    def for_git_to_ignore(self, override: dict[str, Any]) -> list[str]:
+        """Return the paths in the site folder that cover all its files but Compose files without `literal_values`."""
+        places = self.site_paths()
+        contents = {path: self.mirror.path_of(path).read_bytes() for path in self.original.files}
+        contents[self._override] = self._override_text(override).encode()
+        shared = {Path(places[path]) for path, content in contents.items() if not literal_values.are_in(content)}
+        open_paths = shared.union(*(Path(places[path]).parents for path in contents))
+        ignored = set()
+        for place in map(Path, places.values()):
+            ignored.update([path for path in (place, *place.parents) if path not in open_paths][-1:])
+        return sorted(map(str, ignored))
+
     def write(self, site_folder: Path, override: dict[str, Any]) -> None:
-        """Write the files that a site folder lacks, and the override file unless that is empty."""
-        (site_folder / APPS).mkdir(mode=0o700, parents=True, exist_ok=True)  # the files keep their modes
-        for path, place in self.places.items():
-            source = self.mirror.path_of(path)
-            if not os.path.lexists(site_folder / self.site_path(place)):
-                _write(site_folder / self.site_path(place), source.read_bytes(), source.stat().st_mode)
-        if override:
-            text = self._header + yaml.safe_dump(compose_file.escaped(override))
-            has_values = "environment:" in text or f"{routes.BASIC_AUTH}:" in text
-            files.write(str(site_folder / self.override_path), text, 0o600 if has_values else 0o644)
+        """Write the files that a site folder lacks, and the override file unless that is empty. Raise BadInput."""
+        places = self.site_paths()
+        try:
+            (site_folder / APPS).mkdir(mode=0o700, parents=True, exist_ok=True)  # the files keep their modes
+            for path in self.places:
+                source = self.mirror.path_of(path)
+                if not os.path.lexists(site_folder / places[path]):
+                    _write(site_folder / places[path], source.read_bytes(), source.stat().st_mode)
+            if override:
+                text = self._override_text(override)
+                mode = 0o600 if literal_values.are_in(text.encode()) else 0o644
+                files.write(str(site_folder / places[self._override]), text, mode)
+        except OSError as error:
+            raise BadInput(f"cannot write {error.filename}: {error.strerror}", "correct that, and try again") from None
 
     def load(self, site_folder: Path, with_override: bool) -> Project:
         """Read the project from a site folder. Raise BadInput."""
-        paths = [site_folder / self.site_path(path) for path in self.original.files]
+        places = self.site_paths()
+        paths = [site_folder / places[path] for path in self.original.files]
         if with_override:
             paths.append(site_folder / self.override_path)
-        env_files = [site_folder / self.site_path(path) for path in _named_env_files(self.original)]
+        env_files = [site_folder / places[path] for path in _named_env_files(self.original)]
         project = _load(self.original.name, paths, env_files, self.profiles)
         self._require_fetched(project, site_folder)
         return project
 
     def _require_fetched(self, project: Project, site_folder: Path) -> None:
         """The original has read nothing of this machine, and the import's one question does not cover that."""
-        fetched = {site_folder / self.site_path(place) for place in self.places.values()}
+        fetched = {site_folder / place for place in self.site_paths().values()}
         for path in permissions.workstation_paths(project):
             real = Path(os.path.realpath(path))
             if path.is_absolute() and real.is_relative_to(project.folder):
@@ -166,11 +211,11 @@ class ProjectFiles:
                 raise BadInput(f"it would read {path} on this machine", "name a file in the project's folder instead")
 
 
-def fetch_project(mirror: Mirror, original: Original, others: Collection[Original]) -> tuple[ProjectFiles, Project]:
+def fetch_project(mirror: Mirror, original: Original) -> tuple[ProjectFiles, Project]:
     """Fetch what Compose reads of a project. Return that, and the project as read from the mirror. Raise BadInput."""
-    fetched = ProjectFiles(original, mirror, _depth(original, others))
-    if any(other.folder == original.folder for other in others):
-        fetched.override_name = f"{original.name}.import.yaml"
+    if not record_store.NAME.fullmatch(original.name):
+        raise BadInput(f"invalid name {original.name!r}", "start it with another one: docker compose -p NAME up -d")
+    fetched = ProjectFiles(original, mirror)
     fetched.add(mirror.fetch([*original.files, *original.env_files, f"{original.folder}/.env"]))
     missing = [path for path in (*original.files, *_named_env_files(original)) if path not in fetched.places]
     if missing or not original.files:
@@ -191,15 +236,6 @@ def fetch_project(mirror: Mirror, original: Original, others: Collection[Origina
         fetched.profiles = _profiles_of(created, complete)
         project = _load(original.name, paths, env_files, fetched.profiles)
     return fetched, project
-
-
-def _depth(original: Original, others: Collection[Original]) -> int:
-    parts = PurePosixPath(original.folder).parts
-    rivals = [PurePosixPath(other.folder).parts for other in others if other.folder != original.folder]
-    depth = 1
-    while any(rival[-depth:] == parts[-depth:] for rival in rivals):
-        depth += 1
-    return depth
 
 
 def _named_env_files(original: Original) -> list[str]:

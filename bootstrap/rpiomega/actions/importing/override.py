@@ -1,5 +1,5 @@
 """
-Compares a project's files with its containers, which count. Changes only its arguments.
+Completes a project's files from its containers, which count. Changes only its arguments.
 
 The owner's files are never edited: a second Compose file has the variables that came from a shell, and the paths that
 would mean something else in the site folder.
@@ -8,62 +8,15 @@ would mean something else in the site folder.
 from __future__ import annotations
 
 import posixpath
-from collections.abc import Iterator
 from typing import Any
 
 from omega.apps import mounts
-from omega.apps.node.importing.survey import UNHEALTHY, Container, Original
-from omega.core import image_names
+from omega.apps.node.importing.survey import Container
 from rpiomega.actions.importing import data
 from rpiomega.actions.importing.candidate import Candidate
 from rpiomega.actions.importing.data import EXTERNAL, HOST_PATH, DataPath
 from rpiomega.actions.importing.fetch import ProjectFiles
 from rpiomega.apps.compose import Project
-
-_UPDATE = "run `docker compose up -d` for it, and check that it works"
-
-
-def problems(original: Original, project: Project) -> Iterator[str]:
-    """Yield why the files do not describe the containers, or why those cannot show what a working app answers."""
-    for container in original.containers:
-        service = project.services.get(container.service)
-        subject = f"service {container.service}"
-        if not service:
-            if container.is_active:
-                yield f"{subject} runs, but is not in the project's files; remove its container, or add it"
-        elif container.state in ("restarting", UNHEALTHY):
-            yield f"{subject} is {container.state}; repair it, or remove it from the project"
-        elif changed := list(_changed_keys(container, service)):
-            yield f"{subject}: the files have other {' and '.join(changed)} than its container; {_UPDATE}"
-
-
-def _changed_keys(container: Container, service: dict[str, Any]) -> Iterator[str]:
-    is_named = "image" in service and not container.image.startswith("sha256:")
-    if is_named and image_names.full_tag(service["image"]) != image_names.full_tag(container.image):
-        yield "images"
-    published = [port for port in service.get("ports", []) if port.get("published")]
-    if {f"{port['published']}/{port.get('protocol', 'tcp')}" for port in published} != set(container.ports):
-        yield "ports"
-    mounted = {mount.target: bool(mount.volume) for mount in container.mounts}
-    for entry in service.get("volumes", []):
-        is_volume = entry["type"] == "volume"
-        if entry["type"] in ("bind", "volume") and mounted.get(posixpath.normpath(entry["target"])) != is_volume:
-            yield "volumes"
-            return
-
-
-def differences(original: Original, project: Project) -> Iterator[str]:
-    """Yield what the app will do otherwise than its original, wherever it runs."""
-    active = {container.service for container in original.containers if container.is_active}
-    if original.is_active and (idle := sorted(project.services.keys() - active)):
-        yield f"these services do not run now, and will be started: {', '.join(idle)}"
-    if not original.is_active and not original.handover:
-        yield "it does not run now, so its answers cannot be compared"
-    for container in original.containers:
-        if container.unsaved:
-            examples = ", ".join(container.unsaved)
-            yield f"NOT COPIED: what service {container.service} has written outside its mounts, such as {examples}"
-            yield "  that stays in its old container: see `rpiomega help import delete-the-originals`"
 
 
 def complete(candidate: Candidate, files: ProjectFiles, project: Project) -> None:
@@ -121,7 +74,9 @@ def _keep_bind(
 ) -> None:
     name, target = user
     for entry in service.get("volumes", []):  # it has none for a mount of `volumes_from`
-        if posixpath.normpath(entry["target"]) == target and (source := _source_for(item, files, entry["source"])):
+        if entry["type"] != "bind" or posixpath.normpath(entry["target"]) != target:
+            continue
+        if source := _source_for(item, files, entry["source"]):
             entries = _service(candidate, name).setdefault("volumes", [])
             if all(other["target"] != entry["target"] for other in entries):
                 entries.append({**entry, "source": source})

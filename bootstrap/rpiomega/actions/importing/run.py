@@ -150,6 +150,7 @@ def _import_group(examination: Examination, group: Group) -> None:
             _write_files(session, candidate)
             deployments[candidate.name] = examination.prepare(candidate, locks[candidate.name])
 
+        examination.require_same_containers(group)
         destination = Destination(cluster, examination.host, node, group)
         if problems := destination.problems():  # the groups before it have taken space
             raise Refused("cannot_import", "; ".join(problems))
@@ -166,8 +167,9 @@ def _import_group(examination: Examination, group: Group) -> None:
 def _write_files(session: Session, candidate: Candidate) -> None:
     assert candidate.files
     folder = listing.site_folder(session)
+    sources.ignore_in_git(folder, candidate.files.for_git_to_ignore(candidate.override))
     candidate.files.write(folder, candidate.override)
-    sources.keep_secrets_out_of_git(folder, candidate.load(folder))
+    candidate.load(folder)
 
 
 def _newcomer(destination: Destination, candidate: Candidate, deployment: AppDeployment) -> Newcomer:

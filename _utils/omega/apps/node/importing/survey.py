@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 import base64
+import hashlib
 import os
 import stat
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Annotated, Any, Optional
-from urllib.parse import quote
 
 from omega.apps.naming import APP_LABEL, KEPT_ON_DISK, PROJECT_LABEL, SERVICE_LABEL
 from omega.apps.node import runtime, storage
 from omega.apps.node.images.images import tcp_ports
-from omega.apps.node.importing import originals
+from omega.apps.node.importing import originals, settings
 from omega.apps.node.importing.originals import Handover
+from omega.apps.node.importing.settings import Settings
 from omega.apps.node.runtime import engine
 from omega.apps.node.transfer import directory
 from omega.apps.trees import Tree
@@ -31,6 +32,7 @@ MAX_SCRATCH_SIZE = 1_000_000  # bytes; a container that has written more may kee
 DOCKER_INIT = ("/sbin/docker-init", "/usr/sbin/docker-init")  # the mount point of `init: true`
 DELETED = 2  # the Kind of a change; see ContainerChanges in the Engine API
 MAX_UNSAVED = 4
+MAX_HASHED = 1_000_000  # bytes; a larger file is compared by its size and time, as rsync does
 
 
 @dataclass(frozen=True)
@@ -41,6 +43,7 @@ class Mount:
     :param path: the file or directory with its data; None for a volume that is not on this host, such as a share
     :param volume: its name; "" for a bind mount
     :param is_plain_volume: Docker keeps its files itself
+    :param definition: of a volume, as `settings.of_volume`
     """
 
     target: str
@@ -48,6 +51,17 @@ class Mount:
     path: Optional[AbsolutePath] = None
     volume: Name = ""
     is_plain_volume: bool = False
+    definition: list[str] = field(default_factory=list, repr=False)
+
+
+@dataclass(frozen=True)
+class Image:
+    """An image. Its `id` depends on the host's image store, and the digests of its `layers` do not."""
+
+    id: str = ""
+    architecture: str = ""
+    layers: list[str] = field(default_factory=list)
+    settings: Settings = field(default_factory=dict, repr=False)
 
 
 @dataclass(frozen=True)
@@ -58,6 +72,9 @@ class Container:
     :param state: Docker's, or UNHEALTHY
     :param image: as the Compose file has named it
     :param digest: of that image in its registry; "" if it has none
+    :param runs: the image from which it was created
+    :param is_image_replaced: its host has another image of that name now, or none
+    :param networks: {name: its definition, as `settings.of_network`}
     :param ports: the published ones, such as 8080/tcp
     :param exposed: the TCP ports that its image or its service names
     :param unsaved: some of the paths that it has written outside its mounts
@@ -68,9 +85,12 @@ class Container:
     service: Name = ""
     image: str = ""
     digest: Annotated[str, Matches("(sha256:[0-9a-f]{64})?")] = ""
-    environment: dict[str, str] = field(default_factory=dict, repr=False)
+    id: str = ""
+    runs: Image = field(default_factory=Image)
+    is_image_replaced: bool = False
+    settings: Settings = field(default_factory=dict, repr=False)
     mounts: list[Mount] = field(default_factory=list)
-    networks: list[str] = field(default_factory=list)
+    networks: dict[str, list[str]] = field(default_factory=dict)
     ports: list[str] = field(default_factory=list)
     exposed: list[int] = field(default_factory=list)
     unsaved: list[str] = field(default_factory=list)
@@ -79,6 +99,14 @@ class Container:
     def is_active(self) -> bool:
         """Whether it has a process, or is about to get one."""
         return self.state in (*originals.ACTIVE, UNHEALTHY)
+
+    @property
+    def environment(self) -> dict[str, str]:
+        """Its variables."""
+        prefix = "Config.Env."
+        return {
+            key.removeprefix(prefix): "".join(item) for key, item in self.settings.items() if key.startswith(prefix)
+        }
 
 
 @dataclass(frozen=True)
@@ -115,6 +143,7 @@ class Survey:
     :param loose: the running containers of neither Compose, Swarm nor rpiomega
     :param node_id: its NodeID in a swarm, or ""
     :param networks: {name: driver}
+    :param volumes: {name: its definition, as `settings.of_volume`}
     """
 
     projects: list[Original]
@@ -122,7 +151,7 @@ class Survey:
     architecture: Name = ""
     node_id: Name = ""
     networks: dict[str, str] = field(default_factory=dict)
-    volumes: list[str] = field(default_factory=list)
+    volumes: dict[str, list[str]] = field(default_factory=dict, repr=False)
 
 
 @dataclass(frozen=True)
@@ -133,6 +162,7 @@ class PathFacts:
     :param real: the path without links
     :param kind: file, directory, other, or "" if it does not exist
     :param size: or `storage.UNKNOWN_SIZE`
+    :param share: where it is on its server, if it `is_share`
     :param free: on its file system, whose mount point is `disk`
     """
 
@@ -143,6 +173,7 @@ class PathFacts:
     size: int = 0
     free: int = 0
     disk: str = "/"
+    share: str = ""
 
 
 @dataclass(frozen=True)
@@ -153,21 +184,59 @@ class HostFile:
     content: str = field(repr=False)
 
 
-def read() -> Survey:
-    """Return the projects of this host, with its networks and volumes."""
-    listed = runtime.containers()
-    plain = [item for item in listed if not _is_managed(item)]
-    names = sorted({item["Labels"][PROJECT_LABEL] for item in plain if PROJECT_LABEL in item["Labels"]})
-    loose = [item["Id"] for item in plain if PROJECT_LABEL not in item["Labels"] and item["State"] == "running"]
-    details = filter(None, (engine("GET", f"/containers/{container}/json") for container in loose))
+@dataclass(frozen=True)
+class _Inventory:
+    """What the engine lists, which is asked for once. `names`: of the containers by ID. `own_volumes`: by project."""
+
+    containers: list[dict[str, Any]]
+    names: dict[str, str]
+    networks: dict[str, dict[str, Any]]
+    volumes: dict[str, dict[str, Any]]
+    own_volumes: dict[str, set[str]]
+
+
+def read(only: Optional[list[str]] = None) -> Survey:
+    """Return the projects of this host, with its networks and volumes. `only`: these projects, and nothing `loose`."""
+    inventory = _read_inventory()
+    projects: dict[str, list[str]] = {}
+    loose = []
+    for item in inventory.containers:
+        if _is_managed(item):
+            continue
+        name = item["Labels"].get(PROJECT_LABEL)
+        if not name and item["State"] == "running" and only is None:
+            loose.append(item["Id"])
+        elif name and item["Labels"].get("com.docker.compose.oneoff") == "False" and (only is None or name in only):
+            projects.setdefault(name, []).append(item["Id"])
     return Survey(
-        projects=[project for name in names if (project := _project(name, listed))],
-        loose=[_container(container) for container in details],
+        projects=[project for name in sorted(projects) if (project := _project(name, projects[name], inventory))],
+        loose=[_container(details, inventory) for details in _inspect(loose)],
         architecture=engine("GET", "/version")["Arch"],
         node_id=(engine("GET", "/info").get("Swarm") or {}).get("NodeID", ""),
-        networks={network["Name"]: network["Driver"] for network in engine("GET", "/networks")},
-        volumes=[volume["Name"] for volume in engine("GET", "/volumes")["Volumes"] or []],
+        networks={name: network["Driver"] for name, network in inventory.networks.items()},
+        volumes={name: settings.of_volume(volume) for name, volume in inventory.volumes.items()},
     )
+
+
+def _read_inventory() -> _Inventory:
+    containers = runtime.containers()
+    volumes = {volume["Name"]: volume for volume in engine("GET", "/volumes")["Volumes"] or []}
+    own_volumes: dict[str, set[str]] = {}
+    for name, volume in volumes.items():
+        labels = volume["Labels"] or {}
+        if APP_LABEL not in labels:
+            own_volumes.setdefault(labels.get(PROJECT_LABEL, ""), set()).add(name)
+    names = {}
+    for item in containers:
+        for name in item["Names"]:
+            if name.count("/") == 1:  # the others are links
+                names[item["Id"]] = originals.name_of({"Name": name})
+    networks = {network["Name"]: network for network in engine("GET", "/networks")}
+    return _Inventory(containers, names, networks, volumes, own_volumes)
+
+
+def _inspect(ids: list[str]) -> list[dict[str, Any]]:
+    return list(filter(None, (engine("GET", f"/containers/{container}/json") for container in ids)))
 
 
 def _is_managed(item: dict[str, Any]) -> bool:
@@ -175,9 +244,9 @@ def _is_managed(item: dict[str, Any]) -> bool:
     return has_our_name or bool({APP_LABEL, "com.docker.swarm.task.id"} & item["Labels"].keys())
 
 
-def _project(name: str, everything: list[dict[str, Any]]) -> Original | None:
+def _project(name: str, ids: list[str], inventory: _Inventory) -> Original | None:
     """Several files in one folder may have been started one by one, under the same name."""
-    containers = sorted(originals.containers_of(name), key=lambda container: container["Created"], reverse=True)
+    containers = sorted(_inspect(ids), key=lambda container: container["Created"], reverse=True)
     if not containers:
         return None
     labels = [container["Config"]["Labels"] for container in containers]
@@ -185,34 +254,38 @@ def _project(name: str, everything: list[dict[str, Any]]) -> Original | None:
 
     def paths(key: str) -> list[str]:
         names = [name for entry in labels for name in entry.get(f"{PROJECT_LABEL}.{key}", "").split(",") if name]
-        return list(dict.fromkeys(_on_host(os.path.join(folder, name), everything) for name in names))
+        return list(dict.fromkeys(_on_host(os.path.join(folder, name), inventory) for name in names))
 
+    handover = originals.read(name)
+    for container in containers:
+        policy = container["HostConfig"]["RestartPolicy"]
+        if handover and policy["Name"] == "no":  # an import has stopped it
+            container["HostConfig"] = {
+                **container["HostConfig"],
+                "RestartPolicy": handover.policies.get(container["Id"]),
+            }
+    mounted = {mount.get("Name") for container in containers for mount in container["Mounts"]}
     compose_files = paths("config_files")
     return Original(
         name=name,
-        folder=os.path.dirname(compose_files[0]) if compose_files else _on_host(folder, everything),
+        folder=os.path.dirname(compose_files[0]) if compose_files else _on_host(folder, inventory),
         files=compose_files,
         env_files=paths("environment_file"),
-        containers=sorted(map(_container, containers), key=lambda container: container.name),
-        handover=originals.read(name),
-        idle_volumes=_idle_volumes(name, containers),
+        containers=sorted((_container(item, inventory) for item in containers), key=lambda item: item.name),
+        handover=handover,
+        idle_volumes=sorted(inventory.own_volumes.get(name, set()) - mounted),
     )
 
 
-def _idle_volumes(project: str, containers: list[dict[str, Any]]) -> list[str]:
-    mounted = {mount.get("Name") for container in containers for mount in container["Mounts"]}
-    labels = {volume["Name"]: volume["Labels"] or {} for volume in engine("GET", "/volumes")["Volumes"] or []}
-    own = [name for name in labels if labels[name].get(PROJECT_LABEL) == project and APP_LABEL not in labels[name]]
-    return sorted(set(own) - mounted)
-
-
-def _on_host(path: str, containers: list[dict[str, Any]]) -> str:
+def _on_host(path: str, inventory: _Inventory) -> str:
     """Portainer runs Compose in its container, so the labels have the paths of that container."""
     path = os.path.normpath(path)
     if os.path.exists(path):
         return path
-    for mount in (mount for container in containers for mount in container["Mounts"]):
-        source = _volume(mount["Name"]).get("Mountpoint") if mount.get("Name") else mount.get("Source")
+    for mount in (mount for container in inventory.containers for mount in container["Mounts"]):
+        source = (
+            inventory.volumes.get(mount["Name"], {}).get("Mountpoint") if mount.get("Name") else mount.get("Source")
+        )
         if source and within(path, mount["Destination"]):
             candidate = os.path.join(source, os.path.relpath(path, mount["Destination"]))
             if os.path.exists(candidate):
@@ -220,21 +293,28 @@ def _on_host(path: str, containers: list[dict[str, Any]]) -> str:
     return path
 
 
-def _container(details: dict[str, Any]) -> Container:
+def _container(details: dict[str, Any], inventory: _Inventory) -> Container:
     config = details["Config"]
     is_unhealthy = (details["State"].get("Health") or {}).get("Status") == UNHEALTHY and details["State"]["Running"]
     ports = []
     for port, bindings in (details["HostConfig"].get("PortBindings") or {}).items():
         ports += [f"{item['HostPort']}/{port.partition('/')[2]}" for item in bindings or [] if item["HostPort"]]
+    image = engine("GET", f"/images/{details['Image']}/json") or {}
+    networks = sorted(details["NetworkSettings"]["Networks"] or ())
     return Container(
         name=originals.name_of(details),
         state=UNHEALTHY if is_unhealthy else details["State"]["Status"],
         service=(config["Labels"] or {}).get(SERVICE_LABEL, ""),
         image=config["Image"],
-        digest=_digest(config["Image"], details["Image"]),
-        environment=dict(entry.partition("=")[::2] for entry in config["Env"] or [] if "=" in entry),
-        mounts=[_mount(mount) for mount in details["Mounts"] if mount["Type"] in ("bind", "volume")],
-        networks=sorted(details["NetworkSettings"]["Networks"] or ()),
+        digest=_digest(config["Image"], image),
+        id=details["Id"],
+        runs=_image(image),
+        is_image_replaced=read_image(config["Image"]).id != details["Image"],
+        settings=settings.of_container(details, inventory.names),
+        mounts=[_mount(mount, inventory) for mount in details["Mounts"] if mount["Type"] in ("bind", "volume")],
+        networks={
+            name: settings.of_network(inventory.networks[name]) for name in networks if name in inventory.networks
+        },
         ports=sorted(set(ports)),
         exposed=list(tcp_ports(config)),
         unsaved=_unsaved_paths(details),
@@ -262,28 +342,33 @@ def _unsaved_paths(details: dict[str, Any]) -> list[str]:
     return examples[:MAX_UNSAVED]
 
 
-def _digest(name: str, image_id: str) -> str:
+def read_image(name: str) -> Image:
+    """Return an image of this host; an empty one if it has none of that name."""
+    return _image(runtime.image(name) or {})
+
+
+def _image(details: dict[str, Any]) -> Image:
+    layers = (details.get("RootFS") or {}).get("Layers") or []
+    return Image(details.get("Id", ""), details.get("Architecture", ""), layers, settings.flatten(details))
+
+
+def _digest(name: str, image: dict[str, Any]) -> str:
     """The tag may have moved since the container was created, so its image counts."""
-    image = engine("GET", f"/images/{image_id}/json") or {}
     repository = image_names.split_tag(image_names.full_tag(name))[0]
     for reference in image.get("RepoDigests") or ():
         if image_names.split_tag(image_names.full_tag(reference))[0] == repository:
             return image_names.digest(reference)
-    return image_id if image.get("Descriptor") else ""  # in containerd's store, the ID is the digest
+    return str(image["Id"]) if image.get("Descriptor") else ""  # in containerd's store, the ID is the digest
 
 
-def _mount(mount: dict[str, Any]) -> Mount:
+def _mount(mount: dict[str, Any], inventory: _Inventory) -> Mount:
     target = os.path.normpath(mount["Destination"])
     if mount["Type"] == "bind":
         return Mount(target, mount["RW"], "/" + os.path.normpath(mount["Source"]).lstrip("/"))
-    volume = _volume(mount["Name"])
-    if volume.get("Driver") == "local" and not volume["Options"]:
-        return Mount(target, mount["RW"], volume["Mountpoint"], mount["Name"], is_plain_volume=True)
-    return Mount(target, mount["RW"], bound_folder(volume.get("Options") or {}) or None, mount["Name"])
-
-
-def _volume(name: str) -> dict[str, Any]:
-    return engine("GET", f"/volumes/{quote(name)}") or {}
+    volume = inventory.volumes.get(mount["Name"], {})
+    is_plain = volume.get("Driver") == "local" and not volume["Options"]
+    path = volume["Mountpoint"] if is_plain else bound_folder(volume.get("Options") or {})
+    return Mount(target, mount["RW"], path or None, mount["Name"], is_plain, settings.of_volume(volume))
 
 
 def describe(paths: list[str], exact: bool) -> dict[str, PathFacts]:
@@ -305,7 +390,35 @@ def _describe(path: str, exact: bool) -> PathFacts:
         kind = "directory"
         size = directory.read_state(real).size if exact and not is_share else storage.measure([real])[real]
     has_files = Tree(real, [KEPT_ON_DISK, "lost+found"]).has_files()
-    return PathFacts(real, kind, has_files, is_share, size, files.free_bytes(real), disk or "/")
+    share = ""
+    if is_share and (mount := mounts.table("1")[disk]).kind in NETWORK_FILE_SYSTEMS:
+        share = f"{mount.source} {mount.root} {os.path.relpath(real, disk)}"
+    return PathFacts(real, kind, has_files, is_share, size, files.free_bytes(real), disk or "/", share)
+
+
+def fingerprint(path: str) -> str:
+    """Return a digest of the names and contents of a file or directory, which is the same for a copy of it."""
+    root = os.path.realpath(path)
+    digest = hashlib.sha256(_summary(root).encode())
+    for folder, folders, names in os.walk(root, onerror=_fail) if os.path.isdir(root) else ():
+        folders[:] = sorted(set(folders) - {KEPT_ON_DISK, "lost+found"})
+        for name in (*folders, *sorted(names)):
+            entry = os.path.join(folder, name)
+            digest.update(os.fsencode(f"{os.path.relpath(entry, root)}\0{_summary(entry)}\0"))
+    return digest.hexdigest()
+
+
+def _fail(error: OSError) -> None:
+    raise error
+
+
+def _summary(path: str) -> str:
+    status = os.lstat(path)
+    if stat.S_ISLNK(status.st_mode):
+        return f"link {os.readlink(path)}"
+    if not stat.S_ISREG(status.st_mode):
+        return str(stat.S_IFMT(status.st_mode))
+    return f"{status.st_size} {int(status.st_mtime)}" if status.st_size > MAX_HASHED else files.sha256(path)
 
 
 def with_content(paths: list[str]) -> list[str]:
