@@ -1,16 +1,37 @@
-"""`import` and `deploy` read the owner's proxy on a real engine. The site has no ingress, so these are dry runs."""
+"""`import` and `deploy` read the owner's proxy on a real engine. The site has no ingress, so these are dry runs.
+
+HAProxy stands in for the programs in the images of nginx and of the apps: it gives fixed answers.
+"""
+
+import os
 
 import app_site
 import pytest
+import tiny_image
 import yaml
 from app_project import Project
 
-pytestmark = pytest.mark.long
+HAPROXY = "/usr/sbin/haproxy"
+pytestmark = [pytest.mark.long, pytest.mark.skipif(not os.path.exists(HAPROXY), reason="needs the package haproxy")]
 
 SERVERS = """
 server { listen 80; server_name blog.example.org; auth_basic on; auth_basic_user_file conf.d/users;
     location / { proxy_pass http://blog:8000; } }
 server { listen 80; server_name wiki.example.org; location / { auth_request /sso; proxy_pass http://wiki; } }
+server { listen 80; server_name shop.example.org; location / { proxy_pass http://shop:8000; } }
+server { listen 80; server_name news.example.org; location / { proxy_pass http://news:8000; } }
+"""
+# The login of `news` is in none of the proxy's files.
+ANSWERS = """
+global
+    maxconn 50
+frontend all
+    mode http
+    timeout client 5s
+    bind :80
+    bind :8000
+    http-request auth if { dst_port 80 } { hdr(host) blog.example.org news.example.org }
+    http-request return status 200 content-type text/html string <title>Home</title>
 """
 HASH = "$apr1$abcdefgh$0123456789abcdefghijk."
 
@@ -25,31 +46,34 @@ def site(tmp_path_factory):
         yield site
 
 
-def start_plain(site, name, **settings):
+def start_plain(site, name, image="app:1", volumes=(), **settings):
     """Start a project under plain Compose, on the network `proxy`."""
-    project = Project(site, name)
-    service = project.service("sleep infinity & wait", container_name=name, networks=["proxy"], **settings)
-    del service["network_mode"]
-    content = {"services": {"main": service}, "volumes": {"data": {}}, "networks": {"proxy": {"external": True}}}
-    site.master.run(
-        f"mkdir -p /srv/{name}; cd /srv/{name}; cat > compose.yaml; docker compose up -d", yaml.dump(content)
-    )
+    volumes = ["./answers:/answers:ro", *volumes]
+    service = {"image": image, "container_name": name, "networks": ["proxy"], "volumes": volumes, **settings}
+    content = {"services": {"main": service}, "networks": {"proxy": {"external": True}}}
+    site.master.run(f"mkdir -p /srv/{name}; cat > /srv/{name}/answers", ANSWERS)
+    site.master.run(f"cd /srv/{name}; cat > compose.yaml; docker compose up -d", yaml.dump(content))
 
 
 def test_import_asks_about_the_proxy_and_shows_both_answers(site):
+    files = tiny_image.root(bin_haproxy=HAPROXY)
+    for name in ("nginx", "app"):
+        changes = ['CMD ["/bin/haproxy", "-f", "/answers"]']
+        site.master.docker.import_image_from_data(files, repository=name, tag="1", changes=changes)
     site.master.run("docker network create proxy; mkdir -p /srv/front/conf.d")
     site.master.path("/srv/front/conf.d/sites.conf").write_text(SERVERS)
     site.master.path("/srv/front/conf.d/users").write_text(f"anna:{HASH}\n")
-    start_plain(site, "front", ports=["80:80"], volumes=["./conf.d:/etc/nginx/conf.d:ro"])
-    start_plain(site, "blog")
+    start_plain(site, "front", "nginx:1", ["./conf.d:/etc/nginx/conf.d:ro"], ports=["80:80"])
+    for name in ("blog", "shop"):
+        start_plain(site, name)
     start_plain(site, "wiki", ports=["8082:80"])
+    start_plain(site, "news", ports=["8083:8000"])
 
     assert "--proxy" in site.rpiomega("import", "pi1", "--yes", "--allow=all", code=2).output
     assert not (site.folder / "apps").exists()
 
     replaced = site.rpiomega("import", "pi1", "--dry-run", answer="ingress").output
-    assert "https://blog.local" in replaced
-    assert "wiki.local" not in replaced
+    assert [name for name in ("blog", "shop", "wiki", "news") if f"{name}.local" in replaced] == ["blog", "shop"]
     assert "network:proxy" not in replaced
     assert HASH not in replaced
 
@@ -57,8 +81,11 @@ def test_import_asks_about_the_proxy_and_shows_both_answers(site):
     assert "network:proxy" in kept
     assert "blog.local" not in kept
 
-    site.master.run("docker kill front")  # its login still counts
-    assert "https://blog.local" in site.rpiomega("import", "pi1", "--dry-run", "--proxy=ingress").output
+    site.master.run("docker kill front")
+    assert ".local" not in site.rpiomega("import", "pi1", "--dry-run", "--proxy=ingress").output
+
+    site.master.run("docker rm front; docker run -d --network proxy -p 80:80 -v /srv/front/answers:/answers nginx:1")
+    assert ".local" not in site.rpiomega("import", "pi1", "--dry-run", "--proxy=ingress").output
 
 
 def test_deploy_asks_about_a_traefik_in_the_same_file(site):

@@ -5,7 +5,6 @@ import io
 import sys
 from pathlib import Path
 from types import SimpleNamespace
-from unittest import mock
 
 import pytest
 import yaml
@@ -13,8 +12,6 @@ import yaml
 from omega.apps.records.record_store import AppRecord, AppRoutes
 from omega.core import compose_file, routes
 from rpiomega.actions.deploy import proxy as question
-from rpiomega.actions.importing.candidate import Candidate
-from rpiomega.actions.importing.proxy import ProxyImport
 from rpiomega.apps import app, compose, ingress, names
 from rpiomega.apps.compose import Project
 from rpiomega.apps.proxy import handover, overrides, recognition
@@ -53,9 +50,9 @@ def container(name, files=None, **service):
 def household(image, files, labels=None, others=(), **settings):
     """Return (the proxy, its household), with the app `blog`."""
     blog = container("blog", labels=labels or {}, ports=[{"published": "8081", "target": 8000}])
-    containers = [container("front", files, image=image, ports=WEB_PORTS, **settings), blog, *others]
-    [proxy] = recognition.find(containers)
-    return proxy, Household(containers, addresses=["192.168.1.5"], taken={"pi1": "a node"})
+    containers = [container("front", files, **{"image": image, "ports": WEB_PORTS, **settings}), blog, *others]
+    proxies = recognition.find(containers)
+    return proxies[0], Household(containers, addresses=["192.168.1.5"], taken={"pi1": "a node"}, proxies=proxies)
 
 
 def taken_over(*arguments, **settings):
@@ -101,6 +98,15 @@ def taken_over(*arguments, **settings):
         (SERVER.format("", "").replace("listen 80", "listen 127.0.0.1:80"), NO_NAME),
         (SERVER.format("", "") + SERVER.format("auth_request /a;", "").replace("blog.ex", "admin.ex"), NO_NAME),
         (SERVER.format("", "") + "server {", NO_NAME),
+        (SERVER.format("", 'proxy_set_header Remote-User "";'), NO_NAME),
+        (SERVER.format("", "proxy_method GET;"), NO_NAME),
+        (SERVER.format("ssl_reject_handshake on;", ""), NO_NAME),
+        (SERVER.format("", "").replace("listen 80", "listen 80 proxy_protocol"), NO_NAME),
+        (SERVER.format("location /admin { return 302 https://sso.example.org$request_uri; }", ""), NO_NAME),
+        (SERVER.format("location ~ /(admin|.well-known/acme-challenge) { deny all; }", ""), NO_NAME),
+        ("server { listen 80; server_name blog.example.org; return 403; }" + SERVER.format("", ""), NO_NAME),
+        ("modsecurity on;" + SERVER.format("", ""), NO_NAME),
+        ("map $a $b { default 1; } gzip on; log_format a b;" + SERVER.format("", ""), OPEN),
         (SERVER.format("location /api { proxy_pass http://other; }", ""), UNTOUCHED),
         (SERVER.format("", "").replace(":8000", ":8000/inner/"), UNTOUCHED),
     ],
@@ -161,11 +167,19 @@ WILDCARD = "*.example.org {{\n{}@a host blog.example.org\nhandle @a {{\n{}}}\nha
         ("blog.lan {\n@home remote_ip 10.0.0.0/8\nreverse_proxy @home blog:8000\n}", NO_NAME),
         ("blog.lan {\n@key header X-Key 1\nreverse_proxy @key blog:8000\n}", NO_NAME),
         (f"blog.lan {{\ntls {{\nclient_auth {{\nmode require\n}}\n}}\n{PASS}}}", NO_NAME),
+        (f"{{\ndefault_bind 127.0.0.1\n}}\nblog.lan {{\n{PASS}}}", NO_NAME),
+        (f"{{\nservers {{\nlistener_wrappers {{\nproxy_protocol\n}}\n}}\n}}\nblog.lan {{\n{PASS}}}", NO_NAME),
+        (f"blog.lan:8443 {{\n{PASS}}}", NO_NAME),
+        (f"blog.lan/admin* {{\nrespond 403\n}}\nblog.lan {{\n{PASS}}}", NO_NAME),
+        (f"blog.lan {{\nhandle /admin* {{\n}}\nhandle {{\n{PASS}}}\n}}", NO_NAME),
+        ("blog.lan {\nreverse_proxy blog:8000 {\nheader_up -Remote-User\n}\n}", NO_NAME),
+        ("blog.lan {\nreverse_proxy blog:8000 {\nheader_up Host {host}\n}\n}", OPEN),
         (f"blog.lan {{\nhandle_path /blog/* {{\n{PASS}}}\n}}", UNTOUCHED),
     ],
 )
 def test_caddy(text, expected):
-    settings = taken_over("caddy:2", {"/etc/caddy/Caddyfile": text}, environment={"DOMAIN": "example.org"})
+    environment = {"DOMAIN": "example.org"} if "DOMAIN" in text else {}
+    settings = taken_over("caddy:2", {"/etc/caddy/Caddyfile": text}, environment=environment)
     assert settings.get("x-ingress") == expected
 
 
@@ -184,6 +198,8 @@ DYNAMIC = f"""http:
     listed: {{basicAuth: {{usersFile: /users}}}}
     sso: {{forwardAuth: {{address: 'http://authelia'}}}}
     headers: {{headers: {{stsSeconds: 1}}}}
+    hosts: {{headers: {{allowedHosts: [a]}}}}
+    user: {{headers: {{customRequestHeaders: {{Remote-User: ''}}}}}}
     both: {{chain: {{middlewares: [headers, login]}}}}
 """
 OWN_LOGIN = {"traefik.http.middlewares.own.basicauth.users": ANNA}
@@ -203,6 +219,9 @@ OWN_LIST = {"traefik.http.middlewares.own.ipallowlist.sourcerange": "10.0.0.0/8"
         ("", {}, "login@file", WITH_LOGIN, False),
         ("", {}, "sso@file", NO_NAME, False),
         ("sso@file", {}, "", NO_NAME, False),
+        ("hosts@file", {}, "", NO_NAME, False),
+        ("", {}, "user@file", NO_NAME, False),
+        ("headers@file", {f"{ROUTER}.rule": "Host(`blog.lan`) && Method(`GET`)"}, "", NO_NAME, False),
         ("nowhere@file", {}, "", NO_NAME, False),
         ("", {f"{ROUTER}.entrypoints": "vpn"}, "", NO_NAME, False),
     ],
@@ -214,9 +233,98 @@ def test_traefik_with_labels(middlewares, more, static, expected, keeps_labels):
     assert (settings["x-ingress"], ingress.LABELS_KEY not in settings) == (expected, keeps_labels)
 
 
+SITES = {
+    "nginx": {"/etc/nginx/conf.d/blog.conf": SERVER.format("", "")},
+    "caddy": {"/etc/caddy/Caddyfile": f"blog.lan {{\n{PASS}}}"},
+    "traefik": {},
+}
+
+
+@pytest.mark.parametrize("program", SITES)
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"ports": [{"published": "80", "target": 80, "host_ip": "127.0.0.1"}]},
+        {"ports": [WEB_PORTS[0], {**WEB_PORTS[1], "host_ip": "100.64.0.7"}]},
+        {"command": ["sh", "-c", "start"]},
+        {"entrypoint": ["/start"]},
+        {"build": {"context": "."}},
+        {"image": "someone/{}"},
+        {"environment": {"DOCKER_MODS": "crowdsec"}},
+        {"extra_hosts": ["blog=192.168.1.7"]},
+        {"links": ["other:blog"]},
+        {"files": {"/docker-entrypoint.d/login.sh": ""}},
+    ],
+    ids=str,
+)
+def test_a_proxy_whose_container_is_not_all_understood_gives_no_name(program, settings):
+    labels = LABELS if program == "traefik" else {}
+    assert taken_over(program, SITES[program], labels, environment={"TZ": "UTC"}, restart="always")["x-ingress"] == OPEN
+    settings = dict(settings)
+    files = SITES[program] | settings.pop("files", {})
+    keys = taken_over(settings.pop("image", "{}").format(program), files, labels, **settings)
+    assert keys["x-ingress"] == NO_NAME
+    assert (keys.get(ingress.LABELS_KEY) is False) == bool(labels)
+
+
+@pytest.mark.parametrize(
+    ("options", "expected"),
+    [
+        ("--api.dashboard --providers.docker --entrypoints.web.address :80 --log.level=INFO", OPEN),
+        ("--entrypoints.web.address=127.0.0.1:80", NO_NAME),
+        ("--entrypoints.web.address=:8000", NO_NAME),
+        ("--entrypoints.web.http.tls.options=clients@file", NO_NAME),
+        ("--providers.docker.constraints=Label(`a`,`b`)", NO_NAME),
+        ("--providers.redis", NO_NAME),
+        ("--configFile=/in/the/image.yml", NO_NAME),
+    ],
+)
+def test_traefiks_own_options(options, expected):
+    keys = taken_over("traefik", {}, LABELS, command=options.split())
+    assert (keys["x-ingress"], ingress.LABELS_KEY in keys) == (expected, expected == NO_NAME)
+
+
+def test_a_router_without_a_host_name_guards_all_names():
+    guard = {"traefik.http.routers.a.rule": "PathPrefix(`/admin`)", "traefik.http.routers.a.service": "noop@internal"}
+    keys = taken_over("traefik", {}, LABELS, [container("guard", labels=guard)])
+    assert keys == {"x-ingress": NO_NAME, ingress.LABELS_KEY: False}
+
+
+def multiplying_snippets(content):
+    snippets = [f"(s{level}) {{\n" + content.format(f"s{level + 1}") + "}\n" for level in range(9)]
+    return "".join(snippets) + "(s9) {\nlog\n}\nblog.lan {\nimport s0 word\n}"
+
+
+@pytest.mark.parametrize(
+    ("image", "path", "text"),
+    [
+        ("caddy", "/etc/caddy/Caddyfile", "a {\n" * 10_000 + "}\n" * 10_000),
+        ("caddy", "/etc/caddy/Caddyfile", multiplying_snippets("import {0}\n" * 30)),
+        ("caddy", "/etc/caddy/Caddyfile", multiplying_snippets("import {0} " + "{{args[0]}}" * 30 + "\n")),
+        ("nginx", "/etc/nginx/nginx.conf", "a {" * 10_000 + "}" * 10_000),
+        ("nginx", "/etc/nginx/nginx.conf", "include nginx.conf;"),
+        ("nginx", "/etc/nginx/nginx.conf", "server {" + "location /a { proxy_pass http://blog; }" * 20_000 + "}"),
+        ("nginx", "/etc/nginx/nginx.conf", "".join(f"include {number}*;" for number in range(2000))),
+        ("traefik", "/traefik.yml", "[" * 10_000),
+        ("traefik", "/traefik.toml", "a = " + "[" * 10_000),
+    ],
+    ids=range(9),
+)
+def test_a_configuration_past_a_limit_is_refused(image, path, text):
+    with pytest.raises(BadInput, match="the limit of"):
+        question.require_readable([household(image, {path: text})[0]])
+
+
 def test_a_container_that_the_old_traefik_ignored_gets_no_route():
     settings = taken_over("traefik", {}, LABELS, command=["--providers.docker.exposedByDefault=false"])
     assert settings == {ingress.LABELS_KEY: False}
+
+
+def test_traefik_with_one_file_for_everything():
+    text = f"""providers: {{file: {{filename: /traefik.yml}}}}\n{DYNAMIC}
+  routers: {{blog: {{rule: 'Host(`blog.lan`)', service: blog, middlewares: [login]}}}}
+  services: {{blog: {{loadBalancer: {{servers: [url: 'http://blog:8000']}}}}}}"""
+    assert taken_over("traefik", {"/traefik.yml": text})["x-ingress"] == WITH_LOGIN
 
 
 def test_traefik_with_files():
@@ -236,19 +344,6 @@ def test_a_login_protects_the_traefik_service_that_its_router_names(service):
     others = [container("routers", labels=router)]
     settings = taken_over("traefik", files, labels, others, command=["--providers.file.directory=/rules"])
     assert settings.get("x-ingress") == NO_NAME
-
-
-def test_an_import_leaves_the_labels_to_a_traefik_on_other_ports():
-    site = SimpleNamespace(ingress=SimpleNamespace(address="192.168.1.9"))
-    command = ["--entryPoints.websecure.http.middlewares=sso@file"]
-    traefik = container("front", image="traefik", ports=[{"published": "8443", "target": 443}], command=command)
-    containers = [traefik, labelled()]
-    candidates = [Candidate(SimpleNamespace(name=item.project.name), project=item.project) for item in containers]
-    proxy_import = ProxyImport(SimpleNamespace(session=SimpleNamespace(site=site)), None, "", {}, is_in_place=False)
-    with mock.patch.object(ProxyImport, "_household", return_value=Household(containers)):
-        (front, blog), _ = proxy_import.settle(candidates, [], ["front", "blog"])
-    assert not front.override
-    assert blog.override == {"services": {"main": {"x-ingress": NO_NAME, ingress.LABELS_KEY: False}}}
 
 
 def test_a_proxy_that_stays_keeps_its_labels_and_the_ingress_offers_no_way_around_its_login():
@@ -365,6 +460,13 @@ def test_a_web_server_for_its_own_app_is_no_proxy(load, session, text, is_proxy)
     web = {"image": "nginx", "ports": ["80:80"], "volumes": ["./site.conf:/etc/nginx/conf.d/site.conf:ro"]}
     project = load(yaml.safe_dump({"services": {"web": web, "php": {"image": "php"}}}), **{"site.conf": text})
     assert ("web" not in question.settle(session, project, "ingress", {})[0].services) == is_proxy
+
+
+def test_the_ingress_replaces_no_proxy_that_cannot_be_read(load, session):
+    web = {"image": "caddy", "ports": ["80:80"], "volumes": ["./Caddyfile:/etc/caddy/Caddyfile:ro"]}
+    project = load(yaml.safe_dump({"services": {"web": web, "php": {"image": "php"}}}), Caddyfile="#" * 3_000_000)
+    with pytest.raises(BadInput, match="the limit of"):
+        question.settle(session, project, "ingress", {})
 
 
 def labelled(**labels):

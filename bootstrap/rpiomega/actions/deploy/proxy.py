@@ -18,6 +18,7 @@ from rpiomega.apps.compose import Project
 from rpiomega.apps.proxy import caddy, handover, recognition, traefik
 from rpiomega.apps.proxy.container import Container
 from rpiomega.apps.proxy.handover import Handover, Household
+from rpiomega.apps.proxy.known import TRAEFIK
 from rpiomega.apps.proxy.recognition import Proxy
 from rpiomega.errors import BadInput
 from rpiomega.remote.session import Session
@@ -46,6 +47,14 @@ def ask(session: Session, proxy: Proxy, takeover: Handover) -> str:
     return answer
 
 
+def require_readable(proxies: Iterable[Proxy]) -> None:
+    """Raise BadInput if the ingress is to replace one of these, but none of its routes can be read."""
+    for proxy in proxies:
+        if proxy.unreadable and proxy.container.web_ports:
+            hint = "correct that, or keep it with `--proxy ADDRESS` (`rpiomega help proxy`)"
+            raise BadInput(f"the ingress cannot replace {proxy}: {proxy.unreadable}", hint)
+
+
 def describe(takeover: Handover) -> list[str]:
     """Return a line for each route."""
     rows = [outcome.cells for outcome in takeover.outcomes]
@@ -66,10 +75,14 @@ def settle(
     :param taken: {name without .local: its owner}
     :raises BadInput: as `ask`; the answer does not fit the project
     """
-    household = Household(_containers(project), taken=taken, domain=session.site.ingress.domain)
-    proxies = recognition.find(household.containers)
+    containers = _containers(project)
+    found = recognition.find(containers)
+    if answer == INGRESS:
+        require_readable(found)
+    proxies = [proxy for proxy in found if proxy.competes_with_ingress]
     if not proxies:
         return project, answer
+    household = Household(containers, taken=taken, domain=session.site.ingress.domain, proxies=found)
     proxy = proxies[0]
     takeover = handover.take_over(proxy, household)
     if not (answer or project.address or is_decided):
@@ -81,10 +94,11 @@ def settle(
         if routes.NETWORK in proxy.container.networks:
             cause = f"{proxy} would not reach its apps: the network {routes.NETWORK} belongs to the ingress"
             raise BadInput(cause, "give that network another name, in all projects that use it")
-        plan = handover.keep(proxy, household)
+        plan = handover.keep(household)
         if (answer or project.address) and routes.EXTENSION not in proxy.container.service:
             plan.set(proxy.container, routes.EXTENSION, routes.NONE)  # a name would replace its ports
         return _changed(session, project, plan), answer
+    require_readable([proxy])
     if len(project.services) == 1:
         hint = "`rpiomega import` moves the routes to their apps; or give each an x-ingress (`rpiomega help proxy`)"
         raise BadInput(f"nothing to deploy: {project.name} has only the proxy", hint)
@@ -142,7 +156,7 @@ def _traefik_networks(records: Iterable[DeploymentRecord]) -> set[str]:
     networks = set()
     for record in records:
         programs = map(recognition.program_of, record.services.values())
-        if isinstance(record, AppRecord) and recognition.TRAEFIK in programs:
+        if isinstance(record, AppRecord) and TRAEFIK in programs:
             networks |= record.version.names("networks")
     return networks
 

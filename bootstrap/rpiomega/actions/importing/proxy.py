@@ -6,20 +6,29 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from omega.apps.node.importing.survey import Original
+import yaml
+
+from omega.apps.node.importing import survey
 from omega.apps.records.record_store import AppRecord, DeploymentRecord
-from omega.core import small_files
+from omega.core import input_limits, limited_yaml, routes, small_files
+from rpiomega.actions import proxy_check
+from rpiomega.actions.deploy import listing, run
 from rpiomega.actions.deploy import proxy as question
-from rpiomega.actions.deploy import run
 from rpiomega.actions.deploy.cluster import SshCluster
 from rpiomega.actions.importing.candidate import Candidate, OldHost
+from rpiomega.actions.proxy_check import Target
+from rpiomega.apps import ingress
 from rpiomega.apps.compose import Project
-from rpiomega.apps.proxy import overrides, recognition
+from rpiomega.apps.proxy import handover, overrides, recognition
 from rpiomega.apps.proxy.container import Container
-from rpiomega.apps.proxy.handover import Household
+from rpiomega.apps.proxy.handover import Handover, Household
+from rpiomega.apps.proxy.known import TRAEFIK
 from rpiomega.apps.proxy.overrides import Overrides
 from rpiomega.apps.proxy.recognition import Proxy
+from rpiomega.apps.proxy.route import Route
 from rpiomega.errors import BadInput
+
+REFUSED = "is in a project that cannot be imported"
 
 
 @dataclass(frozen=True)
@@ -44,19 +53,37 @@ class ProxyImport:
         site = self.cluster.session.site
         if self.answer == question.INGRESS and not site.ingress.address:
             raise BadInput("--proxy ingress needs an ingress", "set ingress.address in the site file, and apply")
-        household = self._household([*candidates, *others])
-        proxies = recognition.find(household.containers)
-        if not proxies:
-            return candidates, self._settle_other_ports(candidates, household)
         if not (site.ingress.address or self.answer):
             return candidates, []
-        proxy = proxies[0]
+        household = self._household([*candidates, *others])
+        proxy = next((proxy for proxy in household.proxies if proxy.competes_with_ingress), None)
+        if self.answer == question.INGRESS:
+            question.require_readable(household.proxies)
+        remaining = candidates
+        if proxy:
+            remaining, lines = self._settle_with(proxy, household, candidates, wanted)
+        else:
+            lines = self._settle_without_question(candidates, household)
+        if not any(other.program == TRAEFIK for other in household.proxies):
+            lines += _withhold_labels(remaining, household)
+        return remaining, lines
+
+    def _settle_with(
+        self, proxy: Proxy, household: Household, candidates: list[Candidate], wanted: Collection[str]
+    ) -> tuple[list[Candidate], list[str]]:
+        answer = self._earlier_answer(proxy) or self.answer
+        if answer in ("", question.INGRESS):
+            proxy = self._checked(proxy, household, candidates)
         changes = overrides.replacing(proxy, household)
-        if not {proxy.container.project.name, *changes.files}.intersection(wanted):
+        if_kept = overrides.keeping(proxy, household)
+        if not {proxy.container.project.name, *changes.files, *if_kept.files}.intersection(wanted):
+            for candidate in candidates:  # one that was not named may come along
+                _apply(candidate, if_kept)
             return candidates, []
 
-        answer = self._earlier_answer(proxy) or self.answer or question.ask(self.cluster.session, proxy, changes.plan)
+        answer = answer or question.ask(self.cluster.session, proxy, changes.plan)
         if answer == question.INGRESS:
+            question.require_readable([proxy])
             lines = ["", f"The ingress replaces {proxy}:", *question.describe(changes.plan)]
         else:
             changes = overrides.keeping(proxy, household, answer)
@@ -72,43 +99,88 @@ class ProxyImport:
                 _leave_out(candidate, proxy.container.name)
         return [candidate for candidate in candidates if candidate.name != changes.dropped], lines
 
-    def _settle_other_ports(self, candidates: Sequence[Candidate], household: Household) -> list[str]:
-        """Leave the labels to a Traefik that needs neither port 80 nor 443. Return the lines for the table."""
+    def _settle_without_question(self, candidates: Sequence[Candidate], household: Household) -> list[str]:
+        """Leave the routes to proxies that are not imported, or need neither port 80 nor 443. Return the lines."""
         lines = []
         if self.answer:
-            lines += ["", f"--proxy has no effect: {self.host.name} has no known reverse proxy on port 80 or 443"]
-        proxy = recognition.find_traefik(household.containers)
-        if proxy and self.cluster.session.site.ingress.address:
-            changes = overrides.keeping(proxy, household)
-            for candidate in candidates:
-                _apply(candidate, changes)
-            lines += ["", f"{proxy} keeps its ports and its routes", *(f"  {note}" for note in changes.notes)]
-        return lines
+            cause = f"{self.host.name} has no reverse proxy on port 80 or 443 that rpiomega can read"
+            lines += ["", f"--proxy has no effect: {cause}"]
+        if not self.cluster.session.site.ingress.address:
+            return lines
+        readable = [proxy for proxy in household.proxies if not proxy.container.unread]
+        changes = overrides.keeping(next((proxy for proxy in readable if proxy.program == TRAEFIK), None), household)
+        for candidate in candidates:
+            _apply(candidate, changes)
+        for proxy in household.proxies:
+            if proxy.serves_host:
+                lines += ["", f"{proxy} keeps its ports and its routes"]
+        return [*lines, *(f"  {note}" for note in changes.notes)]
+
+    def _checked(self, proxy: Proxy, household: Household, candidates: Sequence[Candidate]) -> Proxy:
+        """Return a proxy with a doubt on each route whose answer the ingress would not give."""
+        by_name = {candidate.name: candidate for candidate in candidates}
+        doubts = {}
+        targets = {}
+        for route, (container, port) in handover.targets(proxy, household).items():
+            candidate = by_name.get(container.project.name)
+            if not candidate or self._was_taken(candidate, container.name, route):
+                continue
+            created = [item.name for item in candidate.original.containers if item.service == container.name]
+            if created:
+                targets[route] = Target(created[0], port)
+            else:
+                doubts[route] = "its service has no container, so it cannot be compared with the proxy"
+        doubts |= proxy_check.find_differences(self.cluster, self.host.name, self._address(), targets)
+        return replace(proxy, routes=[route.doubted(doubts.get(route, "")) for route in proxy.routes])
+
+    def _was_taken(self, candidate: Candidate, service: str, route: Route) -> bool:
+        """Return whether an interrupted import has compared and taken a route. It may have stopped the service."""
+        if not (candidate.original.handover and candidate.files):
+            return False
+        try:
+            text = input_limits.read(listing.site_folder(self.cluster.session) / candidate.files.override_path)
+            settings = yaml.load(text, limited_yaml.Loader).get("services", {}).get(service, {})
+            name = settings.get(routes.EXTENSION)
+        except (OSError, yaml.YAMLError, AttributeError):
+            return False
+        if route.is_native:
+            return ingress.LABELS_KEY not in settings
+        return isinstance(name, list)
+
+    def _address(self) -> str:
+        return self.cluster.session.site.nodes[self.host.name].address if self.host.is_node else self.host.address
 
     def _household(self, candidates: Sequence[Candidate]) -> Household:
-        site = self.cluster.session.site
         containers = []
         for candidate in candidates:
             if candidate.project:
-                containers += self._containers(candidate.original, candidate.project)
-        addresses = [self.host.name, f"{self.host.name}.local", self.host.address]
-        if self.host.is_node:
-            addresses.append(site.nodes[self.host.name].address)
+                containers += self._containers(candidate, candidate.project)
+            else:
+                containers += [_as_reported(item, candidate.name, REFUSED) for item in candidate.original.containers]
+        containers += [_as_reported(item, "docker-run", "is in no Compose project") for item in self.host.survey.loose]
+        addresses = [self.host.name, f"{self.host.name}.local", self.host.address, self._address()]
         taken = run.taken_names(self.cluster.swarm, *(candidate.name for candidate in candidates))
-        return Household(containers, list(filter(None, addresses)), taken, site.ingress.domain)
+        domain = self.cluster.session.site.ingress.domain
+        return Household(containers, list(filter(None, addresses)), taken, domain, recognition.find(containers))
 
-    def _containers(self, original: Original, project: Project) -> list[Container]:
+    def _containers(self, candidate: Candidate, project: Project) -> list[Container]:
         def reader(pattern: str) -> dict[str, str] | None:
             return self.cluster.query(self.host.name, small_files.read, pattern)
 
-        created = {container.service: container for container in original.containers}
+        created = {container.service: container for container in candidate.original.containers}
         containers = []
-        for name in project.services:
+        for name, service in project.services.items():
+            container = Container(project, name)
             if name in created:
                 mounts = {mount.target: mount.path or "" for mount in created[name].mounts}
-                containers.append(Container(project, name, mounts, reader, created[name].exposed))
-            else:
-                containers.append(Container(project, name))
+                container = Container(project, name, mounts, reader, created[name].exposed)
+            if recognition.program_of(service) and candidate.problems:
+                container = replace(container, unread=REFUSED)
+            elif recognition.program_of(service) and "environment" in candidate.override.get("services", {}).get(
+                name, {}
+            ):
+                container = replace(container, unread="runs with other variables than its files have")
+            containers.append(container)
         return containers
 
     def _describe_stale_routes(self, proxy: Proxy, household: Household) -> Iterator[str]:
@@ -123,6 +195,41 @@ class ProxyImport:
         if not isinstance(record, AppRecord):
             return ""
         return record.version.address if proxy.container.name in record.services else question.INGRESS
+
+
+def _as_reported(container: survey.Container, project: str, unread: str) -> Container:
+    """Return what Docker's report says about a container whose files are not known."""
+    prefix = "Config.Labels."
+    labels = {
+        key.removeprefix(prefix): "".join(text) for key, text in container.settings.items() if key.startswith(prefix)
+    }
+    ports = [port.partition("/") for port in container.ports]
+    service = {
+        "image": container.image,
+        "container_name": container.name,
+        "labels": labels,
+        "networks": dict.fromkeys(container.networks),
+        "network_mode": "host" if "host" in container.networks else "",
+        "ports": [{"published": number, "target": 0, "protocol": protocol} for number, _, protocol in ports],
+        "volumes": [{"target": mount.target} for mount in container.mounts],
+    }
+    name = container.service or container.name
+    networks = {network: {"name": network} for network in container.networks}
+    model = {"name": project, "services": {name: service}, "networks": networks}
+    return Container(Project([], model, {}, "", []), name, image_ports=container.exposed, unread=unread)
+
+
+def _withhold_labels(candidates: Sequence[Candidate], household: Household) -> list[str]:
+    """Traefik's labels without a Traefik have served nothing, or are for one that is out of sight. Return the lines."""
+    names = {candidate.name for candidate in candidates}
+    plan = Handover()
+    for container in household.containers:
+        if container.project.name in names and ingress.traefik_labels(container.project, container.name):
+            plan.set(container, ingress.LABELS_KEY, False)
+    changes = Overrides(plan)
+    for candidate in candidates:
+        _apply(candidate, changes)
+    return [f"warning: the ingress ignores the labels of {item}: their Traefik was not found" for item in plan.settings]
 
 
 def _apply(candidate: Candidate, changes: Overrides) -> None:

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import fnmatch
+import functools
 import glob
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
 from omega.core.service_data import within
+from omega.core.small_files import MAX_SIZE
 from rpiomega.apps.compose import Project, all_labels
 
 # Takes a glob pattern of the machine that has the mounts' sources, and returns as `omega.core.small_files.read`.
@@ -29,6 +31,7 @@ class Container:
 
     :param mounts: {path in the container: its source for `reader`, or "" if that is out of reach}
     :param image_ports: the TCP ports that its image exposes, as far as they are known
+    :param unread: why its definition does not tell what runs, as a phrase; "" if it does
     """
 
     project: Project
@@ -36,6 +39,7 @@ class Container:
     mounts: Mapping[str, str] = field(default_factory=dict)
     reader: FileReader = _no_files
     image_ports: Collection[int] = ()
+    unread: str = ""
 
     def __str__(self) -> str:
         return f"{self.project.name}/{self.name}"
@@ -50,10 +54,15 @@ class Container:
         """Its labels."""
         return all_labels(self.service)
 
-    @property
+    @functools.cached_property
     def environment(self) -> dict[str, str]:
         """Its variables that have a value."""
         return {key: str(value) for key, value in self.service.get("environment", {}).items() if value is not None}
+
+    @property
+    def command(self) -> str:
+        """Its command, with spaces between the words; "" for that of its image."""
+        return " ".join(self.service.get("command") or [])
 
     @property
     def networks(self) -> dict[str, str]:
@@ -106,6 +115,12 @@ class Container:
             return {80, 443}
         return {target for published, target in self.published.items() if published in (80, 443)}
 
+    @property
+    def web_address(self) -> str:
+        """An address to which its port 80 or 443 is restricted, or ""."""
+        ports = [port for port in self.service.get("ports", []) if str(port.get("published")) in ("80", "443")]
+        return max({port.get("host_ip") or "" for port in ports} - {"0.0.0.0", "::"}, default="")
+
     def is_mounted(self, path: str) -> bool:
         """Return whether a path comes from a mount, and not from the image."""
         return any(within(path, target) for target in self.mounts)
@@ -121,7 +136,7 @@ class Container:
                 continue
             texts = self.reader("/".join([glob.escape(source), *parts[depth:]])) if source else None
             if texts is None:
-                raise Unreadable(f"{pattern} is out of reach")
+                raise Unreadable(f"{pattern} is out of reach, or larger than the limit of {MAX_SIZE // 10**6} MB")
             for path, text in texts.items():
                 found[target + path.removeprefix(source)] = text
         return dict(sorted(found.items()))

@@ -13,7 +13,8 @@ from omega.core import routes
 from rpiomega.apps import ingress
 from rpiomega.apps.proxy import traefik
 from rpiomega.apps.proxy.container import Container
-from rpiomega.apps.proxy.recognition import TRAEFIK, Proxy
+from rpiomega.apps.proxy.known import TRAEFIK
+from rpiomega.apps.proxy.recognition import Proxy
 from rpiomega.apps.proxy.route import Route, Upstream
 
 _LOOPBACK = ("localhost", "127.0.0.1", "0.0.0.0")
@@ -28,12 +29,14 @@ class Household:
     :param addresses: that machine's addresses and names, as far as they are known
     :param taken: {a name of the ingress, without .local: its owner}
     :param domain: the site's
+    :param proxies: all that may stand in front of the containers
     """
 
     containers: Sequence[Container]
     addresses: Collection[str] = ()
     taken: Mapping[str, str] = field(default_factory=dict)
     domain: str = ""
+    proxies: Sequence[Proxy] = ()
 
 
 @dataclass(frozen=True)
@@ -71,7 +74,7 @@ class Handover:
 
     def withhold_name(self, container: Container, reason: str) -> None:
         """Keep a service from getting a name. One that its file already has is the owner's decision."""
-        if routes.EXTENSION not in container.service:
+        if routes.EXTENSION not in container.service and not container.unread:
             self.set(container, routes.EXTENSION, routes.NONE)
             self.unnamed.setdefault(container, reason)
 
@@ -81,16 +84,11 @@ class Handover:
             yield f"warning: {container} gets no name of the cluster: {reason} (`rpiomega help proxy logins`)"
 
 
-def keep(proxy: Proxy, household: Household) -> Handover:
-    """Return the plan for a proxy that keeps its routes: the ingress must not offer a way around it."""
+def keep(household: Household) -> Handover:
+    """Return the plan if all proxies keep their routes: the ingress must not offer a way around them."""
     handover = Handover()
-    for route in proxy.routes:
-        if route.is_protected:
-            for container in _exposed_by(route, proxy, household):
-                handover.withhold_name(container, f"{proxy.container} may ask for a login in front of it")
-    for container in household.containers:
-        if proxy.program == TRAEFIK and traefik.options_of([container.labels]):
-            handover.set(container, ingress.LABELS_KEY, False)
+    for proxy in household.proxies:
+        _protect(handover, proxy, household)
     return handover
 
 
@@ -99,11 +97,11 @@ def take_over(proxy: Proxy, household: Household) -> Handover:
     handover = Handover()
     named: dict[str, Route] = {}
     problems = {route: _problem(route, proxy, household, named) for route in proxy.routes}
-    native = _served_by_labels(proxy, household)
+    native = {item for item in _served_by_labels(proxy, household) if not item.unread}
     for route, problem in problems.items():
         if problem and route.is_protected:
             for container in _exposed_by(route, proxy, household):
-                handover.withhold_name(container, f"it would be without its login, because {problem}")
+                handover.withhold_name(container, f"it could be without a login that it has now, because {problem}")
     for container in household.containers:
         if container not in native and proxy.program == TRAEFIK and traefik.options_of([container.labels]):
             handover.set(container, ingress.LABELS_KEY, False)
@@ -113,7 +111,36 @@ def take_over(proxy: Proxy, household: Household) -> Handover:
         handover.outcomes.append(_serve(replace(route, is_native=is_native), problem, proxy, household, handover))
     for container in native & handover.unnamed.keys():  # its labels serve it, with its login
         del handover.unnamed[container]
+    # What this proxy serves without a login is open, whatever another one does.
+    served = native | {item for item, settings in handover.settings.items() if routes.EXTENSION in settings}
+    for other in household.proxies:
+        if other.container is not proxy.container:
+            _protect(handover, other, household, served)
     return handover
+
+
+def targets(proxy: Proxy, household: Household) -> dict[Route, tuple[Container, int]]:
+    """Return {a route that the ingress may take: its container and port}."""
+    found = {}
+    for route in proxy.routes:
+        container, port = _target(route, proxy, household)
+        if container and not container.unread and (route.is_native or not route.problem):
+            found[route] = container, port
+    return found
+
+
+def _protect(handover: Handover, proxy: Proxy, household: Household, served: Collection[Container] = ()) -> None:
+    """Keep the ingress from offering a way around a proxy that stays, to any container but those `served`."""
+    for route in proxy.routes:
+        if not route.is_protected:
+            continue
+        reason = f"{proxy.container} may ask for a login in front of it"
+        for container in _exposed_by(route, proxy, household):
+            if container not in served:
+                handover.withhold_name(container, f"{reason}, and {route.doubt}" if route.doubt else reason)
+    for container in household.containers:
+        if container not in served and proxy.program == TRAEFIK and traefik.options_of([container.labels]):
+            handover.set(container, ingress.LABELS_KEY, False)
 
 
 def _served_by_labels(proxy: Proxy, household: Household) -> set[Container]:
@@ -158,6 +185,8 @@ def _problem(route: Route, proxy: Proxy, household: Household, named: dict[str, 
     container, _ = _target(route, proxy, household)
     if not container:
         return "it leads to no service of these projects"
+    if container.unread:
+        return f"its target {container.unread}"
     if routes.EXTENSION in container.service:
         return f"the service has its own {routes.EXTENSION}"
     if not ingress.is_reachable(container.service):
@@ -211,10 +240,18 @@ def _exposed_by(route: Route, proxy: Proxy, household: Household) -> list[Contai
     if not upstream:
         return []
     if not upstream.host:
-        return others
+        return others if proxy.serves_host else [item for item in others if _is_served_nearby(item, proxy.container)]
     found = _named_by(route, proxy, household) or _guess_targets(upstream, others, household.addresses)
     namespaces = {item.network_namespace for item in found}
     return [item for item in others if item.network_namespace in namespaces]
+
+
+def _is_served_nearby(container: Container, server: Container) -> bool:
+    """Return whether a web server reaches a container that may get a name unasked, which needs a port."""
+    is_reached = (
+        container.network_namespace == server.network_namespace or container.networks.keys() & server.networks.keys()
+    )
+    return bool(is_reached and container.service.get("ports"))
 
 
 def _guess_targets(upstream: Upstream, containers: Sequence[Container], addresses: Collection[str]) -> list[Container]:

@@ -8,10 +8,20 @@ import re
 import string
 from collections.abc import Iterator, Sequence
 
+from rpiomega.apps.proxy.configuration import Configuration, check_depth
 from rpiomega.apps.proxy.container import Container, Unreadable
-from rpiomega.apps.proxy.route import Directive, Route, Upstream, descendants, named, users_in
+from rpiomega.apps.proxy.route import (
+    FORWARDING_HEADER,
+    Directive,
+    Route,
+    Upstream,
+    descendants,
+    named,
+    not_understood,
+    unknown_routes,
+    users_in,
+)
 
-MAX_INCLUDE_DEPTH = 10
 _MAIN_FILES = ("/config/nginx/nginx.conf", "/etc/nginx/nginx.conf")  # the first one is SWAG's
 _DEFAULT_SITES = "/etc/nginx/conf.d/*.conf"
 # What the images' own nginx.conf includes: that of nginx, of Debian's, of SWAG, and of Nginx Proxy Manager.
@@ -20,6 +30,7 @@ _SITES = (
     "/etc/nginx/sites-enabled/*",
     "/config/nginx/site-confs/*.conf",
     "/data/nginx/custom/http*.conf",
+    "/data/nginx/custom/root*.conf",
     "/data/nginx/proxy_host/*.conf",
     "/data/nginx/redirection_host/*.conf",
     "/data/nginx/stream/*.conf",
@@ -28,66 +39,105 @@ _MANAGERS_PROXY = "/etc/nginx/conf.d/include/proxy.conf"  # in the image of Ngin
 _HARMLESS_IMAGE_FILE = re.compile(
     r"/etc/nginx/(mime\.types|proxy_params|conf\.d/include/(assets|block-exploits|force-ssl|letsencrypt|ssl-).*)"
 )
+_VARIABLE = re.compile(r"\$(?:(\w+)|\{(\w+)\})")
 _TOKEN = re.compile(r"""#.*|"(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])*'|[;{}]|(?:\$\{\w+\}|\\.|[^\s;{}])+""")
-# These neither keep a client out, nor change where a request goes.
-_HARMLESS = re.compile(
-    r"(access|error)_log|add_header|auth_basic(_user_file)?|charset|chunked_.*|client_.*|error_page|expires|gzip.*"
-    r"|http[23]|index|keepalive_.*|large_client_.*|limit_(conn|rate|req).*|listen|location|proxy_.*|real_ip_.*|resolver.*"
-    r"|root|satisfy|send_timeout|sendfile|server_(name|tokens)|set|set_real_ip_from|ssl(?!_verify_client).*|tcp_.*"
+# These neither keep a client out, nor change where a request goes; or `_of_server` takes them into account.
+_KNOWN = re.compile(
+    r"(access|error)_log|add_header|auth_basic(_user_file)?|charset|chunked_transfer_encoding|default_type|error_page"
+    r"|client_(body_(buffer_size|temp_path|timeout)|header_(buffer_size|timeout)|max_body_size)|expires|gzip(_\w+)?"
+    r"|http[23]|index|keepalive_(requests|timeout)|large_client_header_buffers|limit_(conn|rate|req)(_\w+)?|listen"
+    r"|location|log_format|log_not_found|proxy_(buffer(s|ing|_size)|busy_buffers_size|cache(_\w+)?|no_cache|pass)"
+    r"|proxy_((connect|read|send)_timeout|headers_hash_\w+|hide_header|http_version|ignore_client_abort|redirect)"
+    r"|proxy_(max_temp_file_size|next_upstream|request_buffering|set_header|ssl_(server_name|session_reuse|verify))"
+    r"|(client_body|fastcgi|proxy|scgi|uwsgi)_temp_path|real_ip_(header|recursive)|resolver(_timeout)?|root|satisfy"
+    r"|send_timeout|sendfile|server_(name|tokens)|(server_names|types|variables|map)_hash_\w+|set|set_real_ip_from"
+    r"|ssl|ssl_(buffer_size|certificate(_key)?|ciphers|dhparam|early_data|ecdh_curve|prefer_server_ciphers|protocols)"
+    r"|ssl_(session_\w+|stapling(_verify)?|trusted_certificate)|tcp_no(delay|push)|daemon|pcre_jit|pid|user|worker_\w+"
+    r"|open_file_cache(_\w+)?|quic_retry|reset_timedout_connection|server_name_in_redirect|proxy_cookie_\w+"
+    r"|proxy_(intercept_errors|pass_header|socket_keepalive|ssl_protocols|temp_file_write_size)"
 )
-# Of the directives outside of a server, these apply to it. An `include` remains only if its file is missing.
-_INHERITED = re.compile(r"allow|deny|auth_.*|access_by_.*|include|ssl_verify_client")
+# Their blocks have servers, or data that only another directive can give an effect.
+_SECTIONS = ("events", "geo", "http", "map", "server", "stream", "types", "upstream")
+_LISTEN_OPTION = re.compile("default(_server)?|deferred|http2|ipv6only=o(n|ff)|quic|reuseport|ssl")
+_ACME_LOCATION = re.compile(r"(=|\^~|~)?\^?/\\?\.well-known/acme-challenge[/.*]*")
+_PLAIN_CONDITION = re.compile(r"\(\$(scheme|host|https)!?=[\w.\"'-]*\)")
+_TO_HTTPS = re.compile(r"https://\$(host|http_host|server_name)\$request_uri")
 
 
-def read(proxy: Container) -> list[Route]:
-    """Return the routes in the mounted configuration. Raise Unreadable."""
-    top = _load(proxy)
+def read(configuration: Configuration) -> Iterator[Route]:
+    """Yield the routes in the mounted configuration. Raise Unreadable."""
+    top = _load(configuration)
     streams = [server for stream in named(top, "stream") for server in named(stream.block, "server")]
-    http = [directive for block in named(top, "http") for directive in block.block] or top
-    inherited = [directive for directive in http if _INHERITED.fullmatch(directive.name)]
+    http = [*top, *(directive for block in named(top, "http") for directive in block.block)]
+    inherited = [directive for directive in http if directive.name not in _SECTIONS]
+    if guard := _guard(configuration.proxy, inherited):  # it may also define servers
+        yield unknown_routes(not_understood(guard))
     groups = {}
     for group in named(http, "upstream"):
         groups[group.arguments[0]] = [server.arguments[0] for server in named(group.block, "server")]
-    found: list[Route] = []
-    for server in [*named(http, "server"), *streams]:
-        found += _of_server(proxy, [*inherited, *server.block], groups)
-    return found
+
+    claimed: set[tuple[str, str]] = set()
+    for server in named(http, "server"):
+        configuration.count(len(inherited))
+        own = _claims(configuration, server)
+        doubt = "an earlier server of the proxy has its name" if own and own <= claimed else ""
+        claimed |= own
+        for route in _of_server(configuration, [*inherited, *server.block], groups):
+            yield route.doubted(doubt)
+    for server in streams:
+        for line in named(server.block, "proxy_pass"):
+            yield Route((), Upstream.parse(line.arguments[0]), guard="its forwarding of TCP or UDP")
 
 
-def _load(proxy: Container) -> list[Directive]:
+def _claims(configuration: Configuration, server: Directive) -> set[tuple[str, str]]:
+    """Return (name, address and port) for a server's requests. Of two that have the same, nginx takes the first."""
+    sockets = [line.arguments[0] for line in named(server.block, "listen")] or ["80"]
+    hosts = _hosts(server.block)
+    configuration.count(len(hosts) * len(sockets))
+    return {(host, socket) for host in hosts for socket in sockets}
+
+
+def _hosts(server: Sequence[Directive]) -> tuple[str, ...]:
+    return tuple(host for line in named(server, "server_name") for host in line.arguments if host not in ("", "_"))
+
+
+def _load(configuration: Configuration) -> list[Directive]:
     for path in _MAIN_FILES:
-        if proxy.is_mounted(path) and proxy.read(path):
-            return _include(proxy, path, depth=0)
-    return [directive for pattern in _SITES for directive in _include(proxy, pattern, depth=0)]
+        if configuration.proxy.is_mounted(path) and configuration.read(path):
+            return _include(configuration, path, depth=0)
+    return [directive for pattern in _SITES for directive in _include(configuration, pattern, depth=0)]
 
 
-def _include(proxy: Container, pattern: str, depth: int) -> list[Directive]:
+def _include(configuration: Configuration, pattern: str, depth: int) -> list[Directive]:
     """Return the directives that replace an `include`."""
-    if depth > MAX_INCLUDE_DEPTH:
-        raise Unreadable(f"{pattern} includes itself")
     pattern = os.path.normpath(os.path.join("/etc/nginx", pattern))
-    texts = proxy.read(pattern)
+    texts = configuration.read(pattern)
     if pattern == _DEFAULT_SITES:  # the image's entry point writes these there, with its variables
-        for path, text in proxy.read("/etc/nginx/templates/*.conf.template").items():
-            texts[path] = string.Template(text).safe_substitute(proxy.environment)
+        for path, text in configuration.read("/etc/nginx/templates/*.conf.template").items():
+            texts[path] = _VARIABLE.sub(lambda match: configuration.variable(match[1] or match[2], match[0]), text)
     if not texts and pattern == _MANAGERS_PROXY:
         return [Directive("proxy_pass", ("$forward_scheme://$server:$port",))]
     if not texts and not glob.has_magic(pattern) and not _HARMLESS_IMAGE_FILE.fullmatch(pattern):
         return [Directive("include", (pattern,))]
     directives = []
     for path, text in texts.items():
-        tokens = (token for token in [*_TOKEN.findall(text), "}"] if not token.startswith("#"))
-        directives += _parse_block(proxy, path, tokens, depth)
+        words = _TOKEN.findall(text)
+        configuration.count(len(words))
+        tokens = (token for token in [*words, "}"] if not token.startswith("#"))
+        directives += _parse_block(configuration, path, tokens, depth)
         if next(tokens, None):
             raise Unreadable(f"{path} has too many closing braces")
     return directives
 
 
-def _parse_block(proxy: Container, path: str, tokens: Iterator[str], depth: int) -> list[Directive]:
+def _parse_block(configuration: Configuration, path: str, tokens: Iterator[str], depth: int) -> list[Directive]:
     """Consume tokens up to the closing brace, and return their directives."""
+    check_depth(path, depth)
     directives: list[Directive] = []
     words: list[str] = []
     for token in tokens:
+        if token == "}" and words:
+            raise Unreadable(f"{path} lacks a semicolon")
         if token == "}":
             return directives
         if token not in ("{", ";"):
@@ -97,33 +147,30 @@ def _parse_block(proxy: Container, path: str, tokens: Iterator[str], depth: int)
         arguments = tuple(words[1:]) or ("",)  # so that each directive has a first and a last one
         words = []
         if name == "include":
-            directives += _include(proxy, arguments[0], depth + 1)
+            directives += _include(configuration, arguments[0], depth + 1)
         elif token == "{":
-            directives.append(Directive(name, arguments, tuple(_parse_block(proxy, path, tokens, depth))))
+            directives.append(Directive(name, arguments, tuple(_parse_block(configuration, path, tokens, depth + 1))))
         elif name:
             directives.append(Directive(name, arguments))
     raise Unreadable(f"{path} lacks a closing brace")
 
 
-def _of_server(proxy: Container, server: list[Directive], groups: dict[str, list[str]]) -> Iterator[Route]:
+def _of_server(configuration: Configuration, server: list[Directive], groups: dict[str, list[str]]) -> Iterator[Route]:
     """Yield a route for each location and upstream. `groups`: {name of an `upstream`: its servers}."""
     server = [directive for directive in server if not _is_replaced_by_ingress(directive)]
-    hosts = tuple(host for line in named(server, "server_name") for host in line.arguments if host not in ("", "_"))
-    if streams := named(server, "proxy_pass"):
-        yield Route((), Upstream.parse(streams[0].arguments[0]), obstacle="it forwards TCP or UDP")
-        return
-    scopes = list(_locations(server, []))
+    hosts = _hosts(server)
+    scopes = list(_locations(configuration, server, []))
     if not any(named(scope, "proxy_pass") for _, scope in scopes):
         if hosts and named(descendants(server), "root", "return", "fastcgi_pass", "alias"):
             yield Route(hosts, None)
         return
 
-    guard = _guard(proxy, server)
+    guard = _guard(configuration.proxy, server)
     error_pages = {("=", line.arguments[-1]) for line in named(server, "error_page")}
     for path, scope in scopes:
-        if path in error_pages:
+        if path in error_pages and not named(scope, "proxy_pass"):
             continue
-        users, missing = _login(proxy, scope)
+        users, missing = _login(configuration, scope)
         is_partial = path not in (("/",), ("^~", "/"))
         for upstream in _upstreams(scope, groups):
             yield Route(hosts, upstream, users, guard or missing, is_partial=is_partial)
@@ -131,21 +178,24 @@ def _of_server(proxy: Container, server: list[Directive], groups: dict[str, list
 
 def _is_replaced_by_ingress(directive: Directive) -> bool:
     """Return whether a directive only answers Let's Encrypt, or redirects to HTTPS."""
-    if directive.name == "location" and ".well-known/acme-challenge" in "".join(directive.arguments):
+    subject = "".join(directive.arguments)
+    if directive.name == "location" and _ACME_LOCATION.fullmatch(subject):
         return True
     if directive.name in ("if", "location"):
-        is_plain = directive.name == "location" or re.search(r"\$(scheme|host|https)\b", "".join(directive.arguments))
+        is_plain = subject == "/" or _PLAIN_CONDITION.fullmatch(subject)
         return bool(is_plain and directive.block) and all(map(_is_replaced_by_ingress, directive.block))
-    to_https = re.fullmatch(r"https://[^/]+\$request_uri", directive.arguments[-1])
-    return directive.name == "return" and bool(to_https)
+    return directive.name == "return" and bool(_TO_HTTPS.fullmatch(directive.arguments[-1]))
 
 
-def _locations(block: Sequence[Directive], outer: list[Directive]) -> Iterator[tuple[tuple[str, ...], list[Directive]]]:
+def _locations(
+    configuration: Configuration, block: Sequence[Directive], outer: list[Directive]
+) -> Iterator[tuple[tuple[str, ...], list[Directive]]]:
     """Yield (arguments, the directives that apply to it, the innermost last) for each location in a block."""
     inherited = [*outer, *(directive for directive in block if directive.name != "proxy_pass")]
     for location in named(block, "location", "if", "limit_except"):  # each can have its own `proxy_pass`
+        configuration.count(len(inherited))
         yield location.arguments, [*inherited, *location.block]
-        yield from _locations(location.block, inherited)
+        yield from _locations(configuration, location.block, inherited)
 
 
 def _guard(proxy: Container, server: list[Directive]) -> str:
@@ -155,11 +205,15 @@ def _guard(proxy: Container, server: list[Directive]) -> str:
             address, _, port = directive.arguments[0].rpartition(":")
             if address not in ("", "*", "0.0.0.0", "[::]") or port not in map(str, proxy.web_ports):
                 return f"its restriction to `listen {directive.arguments[0]}`"
+            if not all(map(_LISTEN_OPTION.fullmatch, directive.arguments[1:])):
+                return "the options of its `listen`"
+        elif directive.name == "proxy_set_header" and not FORWARDING_HEADER.fullmatch(directive.arguments[0]):
+            return f"its request header {directive.arguments[0]}"
         elif directive.name in ("allow", "deny"):
             return "its list of allowed addresses"
         elif directive.name == "include":
             return f"what {directive.arguments[0]} does, which is not mounted"
-        elif not _HARMLESS.fullmatch(directive.name):
+        elif not _KNOWN.fullmatch(directive.name):
             return f"its `{directive.name}`"
     return ""
 
@@ -177,12 +231,12 @@ def _upstreams(scope: list[Directive], groups: dict[str, list[str]]) -> Sequence
     return [Upstream.parse(url)]
 
 
-def _login(proxy: Container, scope: list[Directive]) -> tuple[tuple[str, ...], str]:
+def _login(configuration: Configuration, scope: list[Directive]) -> tuple[tuple[str, ...], str]:
     """Return a location's `Route.users`, and its `guard` if they cannot be read."""
     realms = named(scope, "auth_basic")
     if not realms or realms[-1].arguments == ("off",):
         return (), ""
     files = named(scope, "auth_basic_user_file")
     path = os.path.join("/etc/nginx", files[-1].arguments[0]) if files else ""
-    users = users_in(proxy.read(path).get(path, ""))
+    users = users_in(configuration.read(path).get(path, ""))
     return users, "" if users else f"the users of its login, which are not in {path or 'a file'}"

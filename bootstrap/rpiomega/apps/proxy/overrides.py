@@ -46,9 +46,14 @@ class Overrides:
         return entry
 
 
-def keeping(proxy: Proxy, household: Household, address: str = "") -> Overrides:
-    """Return the overrides for a proxy that stays: at an address of its own, or else on its own ports."""
-    result = Overrides(handover.keep(proxy, household))
+def keeping(proxy: Proxy | None, household: Household, address: str = "") -> Overrides:
+    """Return the overrides for a proxy that stays: at an address of its own, or else on its own ports.
+
+    :param proxy: None if there are only web servers, or proxies that are not imported
+    """
+    result = Overrides(handover.keep(household))
+    if not proxy:
+        return result
     if address:
         result.files.setdefault(proxy.container.project.name, {})["x-address"] = address
     if routes.NETWORK not in proxy.container.networks:

@@ -1,65 +1,105 @@
-"""Tells the owner's reverse proxy from a web server that merely publishes port 80."""
+"""Finds the containers that may stand in front of others, and tells the owner's reverse proxy from a web server."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from rpiomega.apps.proxy import caddy, nginx, traefik
+from rpiomega.apps.proxy import caddy, known, nginx, traefik
+from rpiomega.apps.proxy.configuration import MAX_ROUTES, Configuration
 from rpiomega.apps.proxy.container import Container, Unreadable
-from rpiomega.apps.proxy.route import Route, combined, unreadable
+from rpiomega.apps.proxy.known import CADDY, CADDY_DOCKER_PROXY, NGINX, PROXY_MANAGER, SWAG, TRAEFIK
+from rpiomega.apps.proxy.route import Route, combined, not_understood, unknown_routes
 
-TRAEFIK, CADDY_DOCKER_PROXY, CADDY, NGINX = "Traefik", "caddy-docker-proxy", "Caddy", "nginx"
+UNKNOWN = "unknown program"
 # These programs are nothing but proxies. Caddy and nginx count only if their configuration shows it.
 _IMAGES = {
     TRAEFIK: "traefik",
     CADDY_DOCKER_PROXY: "caddy-docker-proxy",
-    "Nginx Proxy Manager": "nginx-proxy-manager|npmplus",
-    "SWAG": "swag",
+    PROXY_MANAGER: "nginx-proxy-manager|npmplus",
+    SWAG: "swag",
 }
 _CONFIGURATIONS = {CADDY: re.compile("/etc/caddy(/.*)?|.*/Caddyfile"), NGINX: re.compile("/etc/nginx(/.*)?")}
+_NAME_OF_A_PROXY = re.compile("proxy|traefik|caddy|nginx|envoy|openresty|zoraxy")
 
 
 @dataclass(frozen=True)
 class Proxy:
-    """A container that takes requests for other containers. `program`: such as Traefik."""
+    """A container that may take requests for other containers.
+
+    :param program: such as Traefik, or UNKNOWN
+    :param serves_host: it is there for the whole machine, and not only for the containers on its networks
+    :param unreadable: why none of its configuration could be read, or ""
+    """
 
     container: Container
     program: str
     routes: list[Route]
+    serves_host: bool = True
+    unreadable: str = ""
 
     def __str__(self) -> str:
         return f"{self.container} ({self.program})"
 
+    @property
+    def competes_with_ingress(self) -> bool:
+        """Whether the owner has to choose between it and the ingress."""
+        container = self.container
+        return self.serves_host and bool(container.web_ports) and self.program != UNKNOWN and not container.unread
+
 
 def find(containers: Sequence[Container]) -> list[Proxy]:
-    """Return the proxies on port 80 or 443 among the containers of one machine, with their routes."""
+    """Return the known proxies and web servers of one machine on any port, and whatever else has port 80 or 443."""
     proxies = []
     for container in containers:
         program = program_of(container.service)
-        if not program or not container.web_ports:
-            continue
-        routes = _read_routes(program, container, containers)
-        if program in _IMAGES or _serves_others(container, program, routes):
-            proxies.append(Proxy(container, program, routes))
+        is_named_proxy = bool(_NAME_OF_A_PROXY.search(container.service.get("image", "")))
+        if program and not container.unread:
+            proxies.append(_read(container, program, containers))
+        elif program:
+            routes = [unknown_routes(f"{container} {container.unread}")]
+            proxies.append(Proxy(container, program, routes, program in _IMAGES or bool(container.web_ports)))
+        elif container.web_ports and (is_named_proxy or not container.is_on_host_network):
+            routes = [unknown_routes(not_understood(f"the image of {container}, which has port 80 or 443"))]
+            proxies.append(Proxy(container, UNKNOWN, routes, is_named_proxy))
     return proxies
 
 
-def find_traefik(containers: Sequence[Container]) -> Proxy | None:
-    """Return a Traefik on any ports, as behind a tunnel. In the ingress, its labels would lack its other logins."""
-    for container in containers:
-        if program_of(container.service) == TRAEFIK:
-            return Proxy(container, TRAEFIK, _read_routes(TRAEFIK, container, containers))
-    return None
-
-
-def _read_routes(program: str, proxy: Container, containers: Sequence[Container]) -> list[Route]:
+def _read(container: Container, program: str, containers: Sequence[Container]) -> Proxy:
+    configuration = Configuration(container)
+    unreadable = ""
     try:
-        return combined(_reader(program)(proxy, containers))
+        routes = combined(_limited(_read_routes(program, configuration, containers)))
     except Unreadable as error:
-        return [unreadable(error)]
+        unreadable = str(error)
+        routes = [unknown_routes(f"the proxy cannot be read: {error}")]
+    serves_host = program in _IMAGES or (bool(container.web_ports) and _serves_others(container, program, routes))
+
+    if part := next(known.unknown_parts(container, program, configuration.variables), ""):
+        routes.append(unknown_routes(not_understood(part)))
+    doubt = next((route.doubt for route in routes if route == unknown_routes(route.doubt)), "")
+    if container.web_address:
+        doubt = doubt or f"the proxy answers only on {container.web_address}"
+    return Proxy(container, program, [route.doubted(doubt) for route in routes], serves_host, unreadable)
+
+
+def _read_routes(program: str, configuration: Configuration, containers: Sequence[Container]) -> Iterable[Route]:
+    if program == TRAEFIK:
+        return traefik.read(configuration, containers)
+    if program in (CADDY, CADDY_DOCKER_PROXY):  # a custom build of Caddy may read labels too
+        return caddy.read(configuration, containers)
+    return nginx.read(configuration)
+
+
+def _limited(routes: Iterable[Route]) -> Iterable[Route]:
+    count = 0
+    for route in routes:
+        count += len(route.hosts) or 1
+        if count > MAX_ROUTES:
+            raise Unreadable(f"it has more than the limit of {MAX_ROUTES} routes")
+        yield route
 
 
 def program_of(service: dict[str, Any]) -> str:
@@ -72,22 +112,14 @@ def program_of(service: dict[str, Any]) -> str:
     for program, configuration in _CONFIGURATIONS.items():
         if any(configuration.fullmatch(mount.get("target", "")) for mount in mounts):
             return program
-    return CADDY if image == "caddy" else ""
-
-
-def _reader(program: str) -> Callable[[Container, Sequence[Container]], list[Route]]:
-    if program == TRAEFIK:
-        return traefik.read
-    if program in (CADDY, CADDY_DOCKER_PROXY):  # a custom build of Caddy may read labels too
-        return caddy.read
-    return lambda proxy, _containers: nginx.read(proxy)
+    return {"caddy": CADDY, "nginx": NGINX}.get(image, "")
 
 
 def _serves_others(container: Container, program: str, routes: list[Route]) -> bool:
     """Return whether a web server is more than the front of its own app."""
     project = container.project
     if any(project.model["networks"][key].get("external") for key in container.networks.values()):
-        return any(route.upstream for route in routes)
+        return any(route.upstream for route in routes if route != unknown_routes(route.doubt))
     upstreams = {route.upstream.host for route in routes if route.upstream and route.names}
     if program == CADDY:  # it wants a certificate for each name, so it does not work behind the ingress
         return bool(upstreams)

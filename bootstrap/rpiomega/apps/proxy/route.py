@@ -10,6 +10,12 @@ from omega.core import routes
 
 _UPSTREAM = re.compile(r"((?P<scheme>https?)://)?(?P<host>[\w.-]*)(:(?P<port>[0-9]{1,5}))?/?")
 _HOST = re.compile(r"(?!localhost$)[a-z0-9-]*[a-z][a-z0-9-]*(\.[a-z0-9*-]+)*")  # SWAG writes `sonarr.*`
+# The request headers that a proxy may set. Another one may be a login, or remove what a client has forged.
+FORWARDING_HEADER = re.compile(
+    r"accept-encoding|connection|early-data|(if-)?range|host|proxy|sec-websocket-\w+|upgrade|x-nginx-proxy|x-real-ip"
+    r"|x-forwarded-(for|host|method|port|proto|protocol|scheme|server|ssl|uri)|x-original-(method|uri|url)|x-scheme",
+    re.IGNORECASE,
+)
 
 
 @dataclass(frozen=True)
@@ -51,6 +57,7 @@ class Route:
     :param obstacle: another reason why `x-ingress` cannot replace it
     :param is_partial: it has only some paths
     :param is_native: it is in Traefik's labels, which work unchanged in the ingress
+    :param doubt: why the proxy may not do what the other fields say, as a clause
     """
 
     hosts: tuple[str, ...]
@@ -60,6 +67,11 @@ class Route:
     obstacle: str = ""
     is_partial: bool = False
     is_native: bool = False
+    doubt: str = ""
+
+    def doubted(self, doubt: str) -> Route:
+        """Return it with a `doubt`, unless that is "". The ingress then takes neither the route nor its labels."""
+        return replace(self, doubt=self.doubt or doubt, is_native=False) if doubt else self
 
     @property
     def names(self) -> list[str]:
@@ -70,11 +82,13 @@ class Route:
     @property
     def is_protected(self) -> bool:
         """Whether it has a login, or may have one."""
-        return bool(self.users or self.guard)
+        return bool(self.users or self.guard or self.doubt)
 
     @property
     def problem(self) -> str:
         """Why `x-ingress` cannot replace it, or ""."""
+        if self.doubt:
+            return self.doubt
         if self.guard:
             return f"the ingress lacks {self.guard}"
         if self.obstacle:
@@ -92,9 +106,14 @@ class Route:
         return "" if self.upstream.port else "its upstream has no known port"
 
 
-def unreadable(cause: object) -> Route:
-    """Return what stands for the routes in a configuration that cannot be read: any container may have a login."""
-    return Route((), Upstream(), guard=f"the logins that it may have, since it cannot be read ({cause})")
+def unknown_routes(doubt: str) -> Route:
+    """Return what stands for the routes that a proxy may have unseen: any container may have a login."""
+    return Route((), Upstream(), doubt=doubt)
+
+
+def not_understood(part: str) -> str:
+    """Return the `Route.doubt` for a part of a proxy, such as "its command"."""
+    return f"rpiomega does not understand {part}"
 
 
 def combined(found: Iterable[Route]) -> list[Route]:
@@ -114,23 +133,19 @@ def combined(found: Iterable[Route]) -> list[Route]:
 
 def _of_one_host(parts: list[Route]) -> Iterator[Route]:
     guard = max(part.guard for part in parts)
+    doubt = max(part.doubt for part in parts)
     users = max(part.users for part in parts)
     if not guard and any(part.users != users for part in parts):
         guard = "a login for only some of its requests"
     upstreams = dict.fromkeys(part.upstream for part in parts)
     projects = {upstream.project for upstream in upstreams if upstream}  # in the ingress, a name belongs to one
+    obstacle = max(part.obstacle for part in parts)
+    is_partial = len(upstreams) > 1 or all(part.is_partial for part in parts)
+    is_native = len(projects) == 1 and not doubt and all(part.is_native for part in parts)
     for upstream in upstreams:
         if not upstream and len(upstreams) > 1:
             continue
-        yield Route(
-            parts[0].hosts,
-            upstream,
-            users,
-            guard,
-            obstacle=max(part.obstacle for part in parts),
-            is_partial=len(upstreams) > 1 or all(part.is_partial for part in parts),
-            is_native=len(projects) == 1 and all(part.is_native for part in parts),
-        )
+        yield Route(parts[0].hosts, upstream, users, guard, obstacle, is_partial, is_native, doubt)
 
 
 def users_in(text: str) -> tuple[str, ...]:

@@ -5,6 +5,7 @@ Options: https://doc.traefik.io/traefik/reference/routing-configuration/dynamic-
 
 from __future__ import annotations
 
+import functools
 import os
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -14,14 +15,37 @@ from typing import Any
 import tomllib
 import yaml
 
-from omega.core import routes
+from omega.core import limited_yaml, routes
+from omega.core.input_limits import MAX_DEPTH
+from rpiomega.apps.proxy.configuration import Configuration, check_depth
 from rpiomega.apps.proxy.container import Container, Unreadable
-from rpiomega.apps.proxy.route import Route, Upstream, users_in
+from rpiomega.apps.proxy.route import FORWARDING_HEADER, Route, Upstream, not_understood, unknown_routes, users_in
 
 Options = dict[str, str]  # {dotted key in lower case: value}; a list is joined with commas
-_STATIC_FILES = ("/etc/traefik/traefik.*", "/traefik.*")
+_STATIC_FILES = ("/etc/traefik/traefik.*", "/traefik.*", "/root/.config/traefik.*")
+_SUFFIXES = (".yml", ".yaml", ".toml")
 _ONLY_HOSTS = re.compile(r"\s*Host\([^()]*\)\s*(\|\|\s*Host\([^()]*\)\s*)*")
-_HARMLESS_MIDDLEWARES = {"buffering", "compress", "headers", "inflightreq", "ratelimit", "redirectscheme", "retry"}
+_KNOWN_RULE = re.compile(r"([\s()|&]|(Host|Path|PathPrefix)\(([\s,]|`[^`]*`|\"[^\"]*\")*\))*")
+# The options that neither keep a client out nor change where a request goes, or that this module takes into account.
+_STATIC_OPTION = re.compile(
+    r"(accesslog|api|certificatesresolvers|global|log|metrics|ping|serverstransport|tracing)(\..*)?|configfile"
+    r"|providers\.docker(\.(defaultrule|endpoint|exposedbydefault|network|watch))?"
+    r"|providers\.file\.(directory|filename|watch)"
+    r"|entrypoints\.[^.]+\.(address|(forwardedheaders|http3|transport|http\.redirections)(\..*)?|http\.middlewares)"
+    r"|entrypoints\.[^.]+\.http\.tls(\.certresolver|\.domains.*)?"
+)
+_DYNAMIC_OPTION = re.compile(
+    r"|http(\.(middlewares|routers|services|serverstransports)(\..*)?)?|(tcp|udp)(\..*)?|tls(\.(certificates|stores).*)?"
+    r"|tls\.options\.[^.]+\.(ciphersuites|curvepreferences|m(in|ax)version|snistrict|clientauth\..*)"
+)
+_ROUTER_OPTION = re.compile(r"entrypoints|middlewares|priority|rule|service|tls(\.(certresolver|domains.*|options))?")
+_HARMLESS_MIDDLEWARE_OPTION = re.compile(
+    r"(buffering|compress|inflightreq|ratelimit|redirectscheme|retry)(\..*)?"
+    r"|headers\.(accesscontrol\w+|addvaryheader|browserxssfilter|contentsecuritypolicy|contenttypenosniff|framedeny"
+    r"|customframeoptionsvalue|customresponseheaders\..*|(feature|permissions|referrer)policy|forcestsheader|sts\w+"
+    rf"|hostsproxyheaders|sslproxyheaders\..*|sslredirect|customrequestheaders\.({FORWARDING_HEADER.pattern}))"
+)
+_LOGIN_OPTION = re.compile(r"basicauth\.(realm|removeheader|users|usersfile)")
 _REWRITING_MIDDLEWARE = re.compile("(add|strip)prefix.*|redirectregex|replacepath.*")
 _REMOTE_MIDDLEWARES = {"forwardauth", "plugin"}  # the ingress cannot reach the server, or lacks the code
 MAX_CHAIN_LENGTH = 50
@@ -34,21 +58,48 @@ class Installation:
     :param static: its own options
     :param files: the dynamic configuration of its file provider
     :param labels: that of all containers
-    :param proxy: its container, if that is known
+    :param proxy: its files and its container, if they are known
     :param containers: those that it sees, if they are known
     """
 
     static: Options = field(default_factory=dict, repr=False)
     files: Options = field(default_factory=dict, repr=False)
     labels: Options = field(default_factory=dict, repr=False)
-    proxy: Container | None = None
+    proxy: Configuration | None = None
     containers: Sequence[Container] = ()
+
+    @functools.cached_property
+    def entry_points(self) -> dict[str, Options]:
+        """The options of each entry point."""
+        return _sections(self.static, "entrypoints")
+
+    @functools.cached_property
+    def wants_client_certificates(self) -> bool:
+        """Whether any of its TLS options asks for them."""
+        return any(".clientauth." in key for key in self.files)
+
+    @functools.cached_property
+    def _file_services(self) -> dict[str, Options]:
+        return _sections(self.files, "http.services")
+
+    @functools.cached_property
+    def _middlewares(self) -> dict[str, dict[str, Options]]:
+        return {"file": _sections(self.files, "http.middlewares"), "docker": _sections(self.labels, "http.middlewares")}
+
+    def is_on_web_ports(self, router: Options) -> bool:
+        """Return whether one of a router's entry points has port 80 or 443 on all addresses, as far as is known."""
+        if not self.proxy:
+            return True
+        addresses = {f"{host}:{port}" for host in ("", "0.0.0.0", "[::]") for port in self.proxy.proxy.web_ports}
+        names = _items(router.get("entrypoints", "").lower()) or list(self.entry_points)
+        used = {self.entry_points.get(name, {}).get("address", "").removesuffix("/tcp") for name in names} - {""}
+        return not used or bool(used & addresses)
 
     def upstreams(self, reference: str) -> list[Upstream]:
         """Return the servers of the service NAME, from labels, or NAME@file; an unknown one if it is not defined."""
         name = reference.removesuffix("@file")
         if name != reference:
-            service = _sections(self.files, "http.services").get(name, {})
+            service = self._file_services.get(name, {})
             return [*map(Upstream.parse, _items(service.get("loadbalancer.servers.url", "")))] or [Upstream()]
         found = []
         for container in self.containers:
@@ -59,8 +110,7 @@ class Installation:
     def middleware(self, reference: str, provider: str) -> Options:
         """Return the options of NAME[@PROVIDER]; none if it is not defined. `provider`: that of the reference."""
         name, _, other = reference.lower().partition("@")
-        options = self.files if (other or provider) == "file" else self.labels
-        return _sections(options, "http.middlewares").get(name, {})
+        return self._middlewares.get(other or provider, self._middlewares["docker"]).get(name, {})
 
     def middlewares(self, references: str, provider: str) -> list[tuple[str, Options]]:
         """Return (reference, options) for a router's list of middlewares, with the members in place of a chain."""
@@ -79,32 +129,33 @@ class Installation:
         """Return the `middlewares` that apply to a router without its naming them."""
         used = _items(router.get("entrypoints", "").lower())
         found = []
-        for name, options in _sections(self.static, "entrypoints").items():
+        for name, options in self.entry_points.items():
             if name in used or not used:
                 found += self.middlewares(options.get("http.middlewares", ""), "file")
         return found
 
 
-def read(proxy: Container, containers: Iterable[Container]) -> list[Route]:
-    """Return the routes of a Traefik that sees these containers. Raise Unreadable."""
-    static = _static_options(proxy)
+def read(configuration: Configuration, containers: Iterable[Container]) -> Iterator[Route]:
+    """Yield the routes of a Traefik that sees these containers. Raise Unreadable."""
+    proxy = configuration.proxy
+    static = _static_options(configuration)
     needs_label = static.get("providers.docker.exposedbydefault", "true").lower() != "true"
     containers = [item for item in containers if not needs_label or "enable" in options_of([item.labels])]
-    files: Options = {}
-    if directory := static.get("providers.file.directory"):
-        for pattern in ("*ml", "*/*ml", "*/*/*ml"):
-            files |= _load(proxy, os.path.join("/", directory, pattern))
-    if filename := static.get("providers.file.filename"):
-        files |= _load(proxy, os.path.join("/", filename))
-    installation = Installation(static, files, options_of(item.labels for item in containers), proxy, containers)
+    files = _dynamic_options(configuration, static)
+    labels = options_of(item.labels for item in containers)
+    installation = Installation(static, files, labels, configuration, containers)
 
-    found = list(_of_files(installation))
+    unknown = [key for key in static if not (_STATIC_OPTION.fullmatch(key) or _DYNAMIC_OPTION.fullmatch(key))]
+    unknown += [key for key in files if not _DYNAMIC_OPTION.fullmatch(key)]
+    if unknown:
+        yield unknown_routes(not_understood(f"its option {unknown[0]}"))
+    yield from _of_files(installation)
     for container in containers:
         neighbours = [item.labels for item in containers if item.project is container.project and item is not proxy]
         is_native = _is_native(container, installation, Installation(labels=options_of(neighbours)))
         is_native = is_native and container is not proxy
-        found += [replace(route, is_native=is_native) for route in of_labels(container, installation)]
-    return found
+        for route in of_labels(container, installation):
+            yield replace(route, is_native=is_native and not route.doubt)
 
 
 def options_of(all_labels: Iterable[Mapping[str, str]]) -> Options:
@@ -161,13 +212,13 @@ def _is_native(container: Container, old: Installation, project: Installation) -
     routers = _sections(options, "http.routers").values()
     if not routers or missing_in(project, container) or any(routes.label_problems({"": container.labels})):
         return False
-    if _wants_client_certificates(old) or any(re.search(r"\.usersfile$|^(tcp|udp)\.", key) for key in options):
+    if old.wants_client_certificates or any(re.search(r"\.usersfile$|^(tcp|udp)\.", key) for key in options):
         return False
     for router in routers:
         own = {_kind(item) for _, item in project.middlewares(router.get("middlewares", ""), "docker")}
-        lost = {_kind(item) for _, item in old.middlewares_of_entry_points(router)}
+        is_lossless = all(_is_harmless(item) for _, item in old.middlewares_of_entry_points(router))
         is_private = routes.ENTRY_POINTS.keys() >= {*_items(router.get("entrypoints", ""))}
-        if own & _REMOTE_MIDDLEWARES or lost - _HARMLESS_MIDDLEWARES or not is_private or "rule" not in router:
+        if own & _REMOTE_MIDDLEWARES or not is_lossless or not is_private or "rule" not in router:
             return False
     return True
 
@@ -204,29 +255,42 @@ def _of_router(
     route = Route(tuple(routes.host_arguments(rule)), upstream, is_partial=not _ONLY_HOSTS.fullmatch(rule))
     for reference, options in [*installation.middlewares_of_entry_points(router), *own]:
         route = _with_middleware(route, reference, options, installation.proxy)
-    foreign = set(entry_points) - routes.ENTRY_POINTS.keys()
+    route = _with_restrictions(route, router, installation)
+    yield route
+    if installation.proxy and rule and not route.hosts and (route.is_protected or not upstream):
+        yield unknown_routes("a router of the proxy may guard a part of every host name")
+
+
+def _with_restrictions(route: Route, router: Options, installation: Installation) -> Route:
+    """Return a route with what may keep clients out of its router, besides the middlewares."""
+    foreign = set(_items(router.get("entrypoints", ""))) - routes.ENTRY_POINTS.keys()
     if not installation.proxy:  # the labels may be meant for the ingress
         foreign -= routes.PUBLIC_ENTRY_POINTS.keys()
     if foreign:
         route = replace(route, guard=route.guard or f"its entry point {min(foreign)}")
-    if re.search(r"ClientIP|Header|Query", rule):
+    if not _KNOWN_RULE.fullmatch(router.get("rule", "")):
         route = replace(route, guard="the conditions in its rule")
-    if _wants_client_certificates(installation) or ("tls.options" in router and not installation.proxy):
+    for option in router:
+        if not _ROUTER_OPTION.fullmatch(option):
+            route = route.doubted(not_understood(f"the option {option} of its router"))
+    if not installation.is_on_web_ports(router):
+        route = route.doubted("its entry point has another address than port 80 or 443 of the machine")
+    if installation.wants_client_certificates or ("tls.options" in router and not installation.proxy):
         route = replace(route, guard="its TLS options, which may ask for a client certificate")
-    yield route
+    return route
 
 
-def _wants_client_certificates(installation: Installation) -> bool:
-    return any(".clientauth." in key for key in installation.files)
+def _is_harmless(middleware: Options) -> bool:
+    return bool(middleware) and all(map(_HARMLESS_MIDDLEWARE_OPTION.fullmatch, middleware))
 
 
-def _with_middleware(route: Route, reference: str, options: Options, proxy: Container | None) -> Route:
+def _with_middleware(route: Route, reference: str, options: Options, proxy: Configuration | None) -> Route:
     kind = _kind(options)
-    if kind in _HARMLESS_MIDDLEWARES:
+    if _is_harmless(options):
         return route
     if _REWRITING_MIDDLEWARE.fullmatch(kind):
         return replace(route, obstacle=f"its middleware {reference} changes the path")
-    if kind == "basicauth" and not route.users:
+    if kind == "basicauth" and not route.users and all(map(_LOGIN_OPTION.fullmatch, options)):
         users = _items(options.get("basicauth.users", ""))
         if proxy and "basicauth.usersfile" in options:
             users += users_in("\n".join(proxy.read(os.path.join("/", options["basicauth.usersfile"])).values()))
@@ -241,41 +305,75 @@ def _kind(middleware: Options) -> str:
     return kinds.pop() if len(kinds) == 1 else ""
 
 
-def _static_options(proxy: Container) -> Options:
+def _static_options(configuration: Configuration) -> Options:
     """Return the options of all three sources. Traefik uses only one, so this errs on the side of more logins."""
+    proxy = configuration.proxy
     variables = {key.lower().replace("_", "."): value for key, value in proxy.environment.items()}
     options = {key.removeprefix("traefik."): value for key, value in variables.items() if key.startswith("traefik.")}
-    for key, value in re.findall(r"--([\w.-]+)[= ](?!--)(\S+)", " ".join(proxy.service.get("command") or [])):
-        options[key.lower()] = value
-    for pattern in (*_STATIC_FILES, *filter(None, [options.get("configfile")])):
-        options |= _load(proxy, os.path.join("/", pattern))
+    for argument in re.split(r"(?:^| )--", proxy.command.removeprefix("traefik"))[1:]:
+        key, has_value, value = re.sub("[= ]", "=", argument, count=1).partition("=")
+        options[key.lower()] = value if has_value else "true"
+    if not re.match("(traefik)? ?(--|$)", proxy.command):
+        raise Unreadable("its command has more than options")
+    for pattern in _STATIC_FILES:
+        options |= _load(configuration, pattern)
+    if path := options.get("configfile"):
+        options |= _load_mounted(configuration, path)
     return options
 
 
-def _load(proxy: Container, pattern: str) -> Options:
+def _dynamic_options(configuration: Configuration, static: Options) -> Options:
+    """Return the options of the file provider."""
+    files: Options = {}
+    if directory := static.get("providers.file.directory"):
+        for pattern in ("*ml", "*/*ml", "*/*/*ml"):
+            files |= _load(configuration, os.path.join("/", directory, pattern))
+    if filename := static.get("providers.file.filename"):
+        options = _load_mounted(configuration, filename)  # it may be the file that also has the static options
+        files |= {key: value for key, value in options.items() if not _STATIC_OPTION.fullmatch(key)}
+    return files
+
+
+def _load_mounted(configuration: Configuration, name: str) -> Options:
+    path = os.path.join("/", name)
+    if not path.endswith(_SUFFIXES) or not configuration.read(path):
+        raise Unreadable(f"{path} is no mounted YAML or TOML file")
+    return _load(configuration, path)
+
+
+def _load(configuration: Configuration, pattern: str) -> Options:
     """Return the options in the YAML and TOML files that match a pattern."""
-    options: Options = {}
-    for path, text in proxy.read(pattern).items():
-        if not path.endswith((".yml", ".yaml", ".toml")):
+    values: dict[str, list[str]] = {}
+    for path, text in configuration.read(pattern).items():
+        if not path.endswith(_SUFFIXES):
             continue
         # The files are Go templates. Variables are the common use, besides the braces in `defaultRule`.
-        filled = re.sub(r'\{\{\s*env ["`](\w+)["`]\s*\}\}', lambda match: proxy.environment.get(match[1], ""), text)
-        try:
-            document = tomllib.loads(filled) if path.endswith(".toml") else yaml.safe_load(filled)
-        except (ValueError, yaml.YAMLError):  # the message may quote a secret
-            raise Unreadable(f"{path} is a template, or invalid") from None
-        for key, value in _flattened(document, ""):
-            options[key] = f"{options[key]},{value}" if key in options else value
-    return options
+        filled = re.sub(r'\{\{\s*env ["`](\w+)["`]\s*\}\}', lambda match: configuration.variable(match[1]), text)
+        for key, value in _flattened(_parse(path, filled), "", path, depth=0):
+            configuration.count(1)
+            values.setdefault(key, []).append(value)
+    return {key: ",".join(items) for key, items in values.items()}
 
 
-def _flattened(value: Any, key: str) -> Iterator[tuple[str, str]]:
+def _parse(path: str, text: str) -> Any:
+    try:
+        return tomllib.loads(text) if path.endswith(".toml") else yaml.load(text, limited_yaml.Loader)
+    except limited_yaml.LimitExceeded as error:
+        raise Unreadable(f"{path}: {error.problem}") from None
+    except RecursionError:
+        raise Unreadable(f"{path} is nested deeper than the limit of {MAX_DEPTH} levels") from None
+    except (ValueError, yaml.YAMLError):  # the message may quote a secret
+        raise Unreadable(f"{path} is a template, or invalid") from None
+
+
+def _flattened(value: Any, key: str, path: str, depth: int) -> Iterator[tuple[str, str]]:
+    check_depth(path, depth)
     if isinstance(value, list):
         for item in value:
-            yield from _flattened(item, key)
+            yield from _flattened(item, key, path, depth + 1)
     elif isinstance(value, dict) and value:
         for name, item in value.items():
-            yield from _flattened(item, f"{key}.{name}".lower().removeprefix("."))
+            yield from _flattened(item, f"{key}.{name}".lower().removeprefix("."), path, depth + 1)
     else:
         yield key, str(value or "")
 
