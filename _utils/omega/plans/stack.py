@@ -10,6 +10,7 @@ from typing import Any
 from omega.apps.records.record_store import StackRecord
 from omega.core.node_list import node_list
 from omega.core.service_data import BIND, VOLUME
+from omega.plans import stack_volumes
 from omega.plans.cluster import Cluster
 from omega.plans.deploy import ReportBackup, RequestBackup
 from omega.plans.endpoints import Endpoints
@@ -19,6 +20,16 @@ from omega.repository.backup_requests import BackupRequest
 def deploy_stack(cluster: Cluster, name: str, record: StackRecord) -> None:
     """Have a manager deploy a stack or roll it back, and request its URLs. A dry run shows the changes."""
     started = time.monotonic()
+    previous = cluster.read_record(name)
+    if isinstance(previous, StackRecord):
+        declared = stack_volumes.read_declared(cluster, [previous, record])
+        previous = stack_volumes.preserve_running(cluster, name, previous, declared)
+    else:
+        declared = stack_volumes.read_declared(cluster, [record])
+        previous = None
+    record = stack_volumes.with_declared(name, record, declared, previous)
+    for warning in stack_volumes.warnings(name, record, declared):
+        cluster.warn(warning)
     hint = "Unless the deployment was complete, the manager rolls it back: `rpiomega ps` shows the result."
     with cluster.user.on_interrupt("Nothing was changed." if cluster.dry_run else hint):
         result = cluster.deploy_services(name, record, wait=True)
@@ -28,6 +39,8 @@ def deploy_stack(cluster: Cluster, name: str, record: StackRecord) -> None:
         cluster.say(f"stack {name} would be deployed" if changes else f"stack {name} is up to date")
         return
 
+    # Only the tasks can tell the volumes of an image that no manager could read.
+    stack_volumes.preserve_running(cluster, name, record, declared)
     endpoints = Endpoints()
     states = {}
     for key, service in result["services"].items():

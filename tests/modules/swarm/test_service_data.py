@@ -17,8 +17,13 @@ from dockerds import Dockerds, missing
 from swarm_minion import Minion
 from swarm_site import Site, until
 
+from omega.apps.records.record_store import StackRecord
 from omega.consul import client as consul_client
+from omega.core import dockerd
+from omega.core.errors import Refused
 from omega.core.service_data import HERE, MISSING, VOLUME, Data
+from omega.plans import stack_volumes
+from omega.plans.cluster import Cluster, SiteFacts
 from omega.services import view
 from omega.swarm import network_mtu, overlay_mtu, probe
 from omega.swarm.api import Engine, SwarmError
@@ -133,6 +138,64 @@ def test_a_service_with_data_names_its_node_and_moves_only_with_its_data(swarm):
     (swarm.volume("pi3", "a_db") / "rows").write_text("copied")
     swarm.deploy("a", stack)
     assert (swarm.mounted("pi3", "a_db", "/data") / "rows").read_text() == "copied"
+
+
+class DirectCluster(Cluster):
+    """A stand-in for the transport: calls run in this process, on their node's engine, and no record is saved."""
+
+    def __init__(self, swarm, monkeypatch):
+        super().__init__(SiteFacts({name: swarm.daemons[name].address for name in ROLES}, ["pi1"]), None, None)
+        self._real = swarm
+        self._patch = monkeypatch
+
+    def call(self, node, function, /, *args):
+        self._patch.setattr(dockerd, "SOCKET", self._real.daemons[node].base_url.removeprefix("unix://"))
+        return function(*args)
+
+    query = call
+
+    def query_all(self, nodes, function, /, *args):
+        return {node: self.call(node, function, *args) for node in nodes}
+
+    def deploy_services(self, name, record, wait):
+        # The running container still has its files, and writes until Swarm replaces it.
+        self.in_task(name, "read row < /state/rows && echo $row late > /state/rows")
+        self._real.deploy(name, record.compose)
+
+    def in_task(self, name, script):
+        (node,) = self._real.nodes(f"{name}_db")
+        (container,) = self._real.daemons[node].client().containers.list(filters={"name": f"{name}_db"})
+        assert container.exec_run(["/bin/sh", "-c", script]).exit_code == 0
+
+    def say(self, *lines):
+        pass
+
+
+def test_a_running_task_keeps_the_data_in_its_images_volume(swarm, monkeypatch):
+    for daemon in map(swarm.daemons.__getitem__, ROLES):
+        daemon.client().api.import_image_from_data(tiny_image.root(), "declares", "1", changes=["VOLUME /state"])
+    on_a_worker = {"placement": {"constraints": ["node.role == worker"]}}
+    old = StackRecord(0, 0, compose=compose(db={"image": "declares:1", "deploy": on_a_worker}))
+    swarm.deploy("v", old.compose)
+    (node,) = swarm.nodes("v_db")
+    cluster = DirectCluster(swarm, monkeypatch)
+    cluster.in_task("v", "echo early > /state/rows")
+    declared = stack_volumes.read_declared(cluster, [old])
+
+    other = swarm.volume(node, "v_db_state") / "other"
+    other.write_text("of an earlier stack")
+    with pytest.raises(Refused, match="has data too"):
+        stack_volumes.preserve_running(cluster, "v", old, declared)
+    other.unlink()
+
+    preserved = stack_volumes.preserve_running(cluster, "v", old, declared)
+    new = stack_volumes.with_declared("v", old, declared, preserved)
+    assert new == preserved
+    new.services["db"]["environment"] = {"RELEASE": "2"}
+    swarm.deploy("v", new.compose)
+    swarm.daemons[node].client().containers.prune()
+    assert swarm.labelled(Data(VOLUME, "v_db_state")) == {node: HERE}
+    assert (swarm.mounted(node, "v_db", "/state") / "rows").read_text() == "early late\n"
 
 
 @pytest.mark.long
