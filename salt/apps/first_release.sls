@@ -21,8 +21,8 @@ apps.first_release.units:
 
 apps.first_release:
   cmd.run:
-    - name: {{ ('/usr/bin/python3 -I ' ~ omega.consul.programs ~ '/omega/run.py omega.apps.node.first_release '
-                ~ host_data | json | quote) | json }}
+    - name: /usr/bin/python3 -I {{ omega.consul.programs }}/omega/run.py omega.apps.node.first_release
+    - stdin: {{ host_data | json | json }}
     - require:
       - systemd_unit: docker.service
       - rpiomega_library: rpiomega.library

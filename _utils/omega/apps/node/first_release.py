@@ -2,7 +2,7 @@
 Renames what the first release has left on a node to the places where this one reads it. `omega.core.formats` converts
 the content of the files. No data is deleted, and an interrupted run can be repeated.
 
-salt/apps/first_release.sls runs this module while NEEDS exists. Its argument is the JSON of `adopt`'s.
+salt/apps/first_release.sls runs this module while NEEDS exists. Its input is the argument of `adopt`, as JSON.
 """
 
 from __future__ import annotations
@@ -192,4 +192,4 @@ def _free_entry(name: str) -> str:
 
 
 if __name__ == "__main__":
-    adopt(json.loads(sys.argv[1]))
+    adopt(json.load(sys.stdin))
