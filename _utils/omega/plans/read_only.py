@@ -40,5 +40,5 @@ def with_answers(
 def _ask(cluster: Cluster, app: str, path: str) -> bool:
     is_saved = cluster.ask(f"{app} only reads {path}. Include it in the backups?", True)
     outcome = "is backed up" if is_saved else "is not backed up"
-    cluster.say(f"{path} {outcome}; to change that, see `rpiomega help backup choose`")
+    cluster.say(f"{path} {outcome}; `backup.volumes` changes that (`rpiomega help backup`)")
     return is_saved
