@@ -26,10 +26,10 @@ docker.repository:
   {% else %}
   apt_repository.present:
     - name: docker
-    - uri: {{ docker.repository.uri }}/{{ distribution }}
+    - uri: {{ (docker.repository.uri ~ '/' ~ distribution) | json }}
     - suite: {{ grains['oscodename'] }}
     - components: [stable]
-    - key_url: {{ docker.repository.key_url }}
+    - key_url: {{ docker.repository.key_url | json }}
     - fingerprint: '{{ docker.repository.fingerprint }}'
     - also: {{ docker.vendor_places | json }}
     - require_in:

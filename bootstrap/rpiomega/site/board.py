@@ -15,6 +15,7 @@ from rpiomega.site.values import (
     Host,
     Interface,
     LabelName,
+    LabelValue,
     Locale,
     LocalFile,
     Login,
@@ -70,7 +71,7 @@ class SiteNode(Section):
         description="Swarm availability: `active` (accept tasks), `pause` (no new tasks), `drain` (no tasks); `keep`: "
         "unmanaged.",
     )
-    labels: dict[LabelName, str | int] = Field({}, description="Swarm node labels, for placement constraints.")
+    labels: dict[LabelName, LabelValue] = Field({}, description="Swarm node labels, for placement constraints.")
 
     @property
     def is_remote(self) -> bool:

@@ -16,6 +16,7 @@ from rpiomega.site.values import (
     Fingerprint,
     Folder,
     Image,
+    Line,
     LocalFile,
     Mirror,
     Package,
@@ -100,7 +101,7 @@ class Docker(Section):
     data_root: Folder = Field(
         "", description="Directory for images, containers and volumes, on a separate disk; empty: /var/lib/docker."
     )
-    daemon: dict[str, DaemonValue] = Field(
+    daemon: dict[Line, DaemonValue] = Field(
         {},
         description="Settings merged into /etc/docker/daemon.json; null leaves a key unmanaged. Logs default to "
         "json-file, three files of 10 MB.",
@@ -154,7 +155,7 @@ class B2(Section):
 
     enabled: bool = Field(True, description="Install the command; false removes the credentials but keeps the command.")
     endpoint: Url = Field("", description="API URL of a compatible service; empty: Backblaze.")
-    credentials: dict[str, AccountFile] = Field(
+    credentials: dict[Line, AccountFile] = Field(
         {},
         description='Credentials file per node (`"*"`: all other nodes) in the master\'s /etc/rpiomega/secrets/b2: '
         "mode 0600, with the lines `key_id: ...` and `key: ...`.",

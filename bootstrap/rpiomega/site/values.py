@@ -57,10 +57,22 @@ class StringFormat:
         return value
 
 
+# A value must stay text in an SLS or a configuration file. YAML also ends a line at U+0085, U+2028 and U+2029, and Salt
+# calls the function that a slot names (docs.saltproject.io, "Slots").
+_PLAIN = r"(?!__slot__:)(?![\s\S]*[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u2028\u2029])"
+_ONE_LINE = r"(?![\s\S]*[\r\n])"
+
+
+def _format(pattern: str, expected: str, hint: str, is_one_line: bool = True, **options: Any) -> AfterValidator:
+    """Return the validator for a `StringFormat` with these arguments, which also rejects control characters."""
+    guard = _PLAIN + _ONE_LINE if is_one_line else _PLAIN
+    pattern = pattern.replace(r"\d", "[0-9]")  # Python's \d also matches non-ASCII digits
+    return AfterValidator(StringFormat(f"{guard}(?:{pattern})", expected, hint, **options))
+
+
 def _string(pattern: str, expected: str, hint: str, **options: Any) -> Any:
-    """Return a string type that a `StringFormat` with these arguments validates."""
-    # Python's \d also matches non-ASCII digits.
-    return Annotated[str, AfterValidator(StringFormat(pattern.replace(r"\d", "[0-9]"), expected, hint, **options))]
+    """Return a string type that `_format` validates."""
+    return Annotated[str, _format(pattern, expected, hint, **options)]
 
 
 _BYTE = r"(25[0-5]|2[0-4]\d|1\d\d|[1-9]?\d)"
@@ -128,11 +140,12 @@ Signer = _string(
     f"{_OPENPGP}|{_OPENSSH}",
     "an SSH or OpenPGP public key",
     "use `NAME ssh-ed25519 AAAA...` on one line, or an armored OpenPGP public key",
+    is_one_line=False,
 )
 # No credentials: every node can read the pillar, and apt source files are world-readable.
 _AUTHORITY = r"([A-Za-z0-9._-]+|\[[0-9A-Fa-f:.]+\])(:\d{1,5})?"
 Url = _string(
-    rf"|https?://{_AUTHORITY}(/\S*)?",
+    rf"|https?://{_AUTHORITY}(/[^\s\"'`\\]*)?",
     "an HTTP(S) URL without credentials",
     "example: http://HOST:PORT/; put apt credentials in /etc/apt/auth.conf.d on each node",
     sensitive=True,
@@ -158,15 +171,16 @@ Mirror = _string(
 _NO_PASSWORD = r"(?![\s\S]*://[^\s/@:]*:[^\s/@]*@)[\s\S]*"
 DaemonValue = Annotated[
     Any,
-    AfterValidator(
-        StringFormat(
-            _NO_PASSWORD,
-            "a value without URL passwords",
-            "set this key directly in /etc/docker/daemon.json on each node",
-            sensitive=True,
-        )
+    _format(
+        _NO_PASSWORD,
+        "one line without a URL password",
+        "set this key directly in /etc/docker/daemon.json on each node",
+        sensitive=True,
     ),
 ]
+_ANY_LINE = _format(".*", "one line of text", "remove the line break or control character")
+Line = Annotated[str, _ANY_LINE]
+LabelValue = Annotated[str | int, _ANY_LINE]
 # Sensitive: users sometimes paste a key or password in place of the file name.
 LocalFile = _string(
     r"(?!.*-----BEGIN )[^\0\r\n]*",
@@ -271,5 +285,5 @@ IngressName = _string(r"|[^\s:]+(:\d{1,5})?", "NAME, NAME:PORT or none", "exampl
 AppAddress = _string(rf"|off|({_BYTE}\.){{3}}{_BYTE}", 'an IPv4 address, or "off"', "example: 192.168.1.53")
 # `all` would also cover whatever a later version of the project wants.
 PermissionName = _string(
-    r"(?!all$)[\s\S]+", "the name of one permission", "list those that `rpiomega deploy --dry-run` prints"
+    r"(?!all$).+", "the name of one permission", "list those that `rpiomega deploy --dry-run` prints"
 )
