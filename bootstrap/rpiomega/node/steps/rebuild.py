@@ -113,6 +113,8 @@ def set_state_aside(board: Board) -> str:
     os.makedirs(board.path(layout.KEPT_STATE), 0o700, exist_ok=True)
     kept = files.free_name(f"{layout.KEPT_STATE}/{time.strftime('%Y%m%dT%H%M%S')}", exists=board.exists)
     os.mkdir(board.path(kept), 0o700)
+    # A node that has missed an apply must not run all states before the rebuild does, which starts the timer again.
+    board.shell.run(["systemctl", "stop", "rpiomega-catch-up.timer", "rpiomega-catch-up.service"], finish=True)
 
     try:
         _systemctl(board, "stop", "docker.socket", "docker.service")
