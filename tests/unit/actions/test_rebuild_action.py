@@ -187,7 +187,7 @@ class Cluster:
         }
         FakeNode(answers).install(monkeypatch)
         monkeypatch.setattr(reach, "connected", lambda _pool, _site, name, *_: SimpleNamespace(name=name))
-        monkeypatch.setattr(rebuild.records, "read", lambda _session: {"wiki": app_on("a")})
+        monkeypatch.setattr(rebuild.records, "read", lambda *_: {"wiki": app_on("a")})
         monkeypatch.setattr(lock, "hold", self._hold)
         self.locked = set()
 

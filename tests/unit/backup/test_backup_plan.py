@@ -642,5 +642,7 @@ def test_a_bind_mount_in_a_system_location_warns_until_the_site_names_it():
     known = facts([Volume("/etc/pihole", path="/etc/pihole")], [container("a", "/etc/pihole")])
     (warning,) = named(plan(known, BackupSettings("pi1")))["volume:/etc/pihole"].warnings
     assert "backup.volumes" in warning
+    of_app = replace(known, containers=(replace(known.containers[0], labels={"rpiomega.app": "pihole"}),))
+    assert named(plan(of_app, BackupSettings("pi1")))["volume:/etc/pihole"].warnings == ()
     settings = BackupSettings("pi1", volumes={"/etc/pihole": "pause"})
     assert named(plan(known, settings))["volume:/etc/pihole"].warnings == ()

@@ -107,12 +107,6 @@ def read_summary(session: Session, name: str) -> SourceSummary:
     return connect_master(session).query(source_store.read_summary, layout.SECRETS, name)
 
 
-def mark_as_changed(session: Session, name: str) -> None:
-    """Before a deployment: have `deploy` without a file repeat it until `remember` has been called."""
-    if not session.dry_run:
-        connect_master(session).invoke(source_store.clear_digest, layout.SECRETS, name)
-
-
 def file_digests(session: Session, project: Project) -> dict[str, str]:
     """Return `deployed_files.digests_of` a project, with its entry if it has one."""
     project = located(session, project)
