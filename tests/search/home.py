@@ -19,6 +19,7 @@ HOST_PATHS = {
 APPS = tuple(HOST_PATHS)
 SOCKET = "/var/run/docker.sock"
 STAMP = b"search "
+DAY = 86400
 
 
 def folder_of(app):

@@ -2,7 +2,7 @@
 The steps of a sequence. After each, the nodes boot and settle, the invariants are checked, and the apps write.
 
 A violation prints the steps as the Python of a scenario test. Invariant 4 is checked here, 6 by the `Original`,
-and the others by the `Oracle`.
+7 by `WaysBack`, and the others by the `Oracle`.
 """
 
 import collections
@@ -21,14 +21,14 @@ from omega.apps.node.checkpoints import store
 from omega.apps.node.importing import answers
 from omega.core import layout
 from tests.search import home, owner, power
-from tests.search.home import APPS, HOST_PATHS, MASTER, NODES, STORAGE, File, Image
+from tests.search.home import APPS, DAY, HOST_PATHS, MASTER, NODES, STORAGE, WORKER, File, Image
 from tests.search.machines import Machine
 from tests.search.oracle import Oracle, Violation
 from tests.search.original import Original
-from tests.search.owner import Command, Compose, paths_in
+from tests.search.owner import CHECKOUTS, Command, Compose, paths_in
+from tests.search.ways_back import WaysBack
 from tests.search.world import World
 
-DAY = 86400
 MAX_HINTS = 3  # that the owner follows for one app
 _HINT = re.compile(r"rpiomega ((?:deploy|move|restore app|rollback|restart|start|rm)\b[\w =-]*)")
 
@@ -90,11 +90,14 @@ class Household:
     def __init__(self, is_real=False, counts=None):
         self.world = World(self._start, is_real)
         self.oracle = Oracle(self.world)
+        self.ways_back = WaysBack(self.world, self.oracle)
         self.counts = collections.Counter() if counts is None else counts
         self.steps = []
         self.failure = None
         self.troubled_steps = 0  # since all apps and disks were last well
         self.projects = {}  # {app: the last Compose file}
+        self.second_checkout = {}  # likewise
+        self._deployed = {}  # {app: the Compose file of the last deployment that has reached its plan}
         self.original = None
         self.between_calls = lambda: None
         self._commands = []
@@ -115,7 +118,65 @@ class Household:
         if not self.node_of(app):
             line += f" --node {node or MASTER}"
         self.publish(app, is_bad=image == "bad" and self.is_running(app))
-        return self._execute(f"{line} --pull" if image else line, cut)
+        command = self._execute(f"{line} --pull" if image else line, cut)
+        if command.error and command.error.kind == "unseen_changes":
+            raise Violation(5, f"the checkout that is up to date is refused: {command.error}")
+        if app not in self.second_checkout:
+            self._update_second_checkout(app)
+        return command
+
+    @step
+    def deploy_from_second_checkout(self, app, variable=None, cut=None):
+        """Deploy what the first checkout had when they last agreed, with an edit of `variable`. Then they agree."""
+        base = self.second_checkout.get(app, self.projects[app])
+        compose = base if variable is None else replace(base, variable=variable)
+        is_outdated = self._deployed.get(app, base) not in (base, compose)
+        before = owner.seen_by(self.world, app, CHECKOUTS[1])
+        node = "" if self.node_of(app) else f" --node {MASTER}"
+        command = self._execute(Command(f"deploy {app} --allow=all{node}", compose, CHECKOUTS[1]), cut)
+        if is_outdated and command.plan:
+            raise Violation(5, f"an outdated checkout has deployed {app}")
+        if command.plan or owner.seen_by(self.world, app, CHECKOUTS[1]) != before:
+            self.projects[app] = self.second_checkout[app] = compose
+            owner.copy_checkout(self.world, app, *reversed(CHECKOUTS))
+        else:
+            self._update_second_checkout(app)
+        return command
+
+    def _update_second_checkout(self, app):
+        self.second_checkout[app] = self.projects[app]
+        owner.copy_checkout(self.world, app, *CHECKOUTS)
+
+    @step
+    def export(self, app, cut=None):
+        """Export an app, which writes meanwhile. Start it if an interrupted command has said so."""
+        command = self._execute(f"export {app}", cut)
+        if command.error and any(f"rpiomega start {app}" in line for line in command.output):
+            self._execute(f"start {app}")
+        return command
+
+    @step
+    def restore_elsewhere(self, app):
+        """The worker is off while an app is restored on the master. It returns with a former copy."""
+        self.world.nodes[WORKER].is_on = False
+        self.world.restart_docker(WORKER)
+        self.world.swarm.down.add(WORKER)
+        return self._execute(f"restore app {app} --node {MASTER} --allow=all")
+
+    @step
+    def rebuild(self, options="", cut=None):
+        """Run `rebuild`. After an interruption, repeat it, and choose the copies that it has named."""
+        command = self._execute(f"rebuild {options}".strip(), cut)
+        nodes = re.findall(r"(?m)^(\w+) returns on (\w+)$", "\n".join(command.output))
+        if command.error and any("Set the state" in line for line in command.output):
+            for machine in self.world.nodes.values():
+                machine.make_room()
+                machine.connect(STORAGE, True)
+            choices = [f"--data {app}={node}" for app, node in nodes if self.has_copies(app)]
+            repeated = self._execute(" ".join(["rebuild", *options.split(), *choices]))
+            if repeated.error:
+                raise Violation(4, f"the rebuild does not finish: {repeated.error}")
+        return command
 
     @step
     def update(self, app, is_bad=False, is_uploading=False, cut=None):
@@ -160,13 +221,17 @@ class Household:
     def publish(self, app, is_bad=False):
         self.world.swarm.tags[f"{app}:latest"] = Image(next(self._serials), is_bad).digest
 
-    def _execute(self, line, cut=None):
+    def _execute(self, command, cut=None):
+        """Run a `Command`, or a command line in the first checkout."""
         world = self.world
-        command = Command(line)
-        if line.startswith(("deploy", "import")):
-            command.compose = self.projects[command.app]
+        if isinstance(command, str):
+            command = Command(command)
+            if command.line.startswith(("deploy", "import")):
+                command.compose = self.projects[command.app]
+        line = command.line
         self._commands.append(command)
         self.oracle.begin(command)
+        self.ways_back.begin(command)
         self._followed = []
         cut = cut or Cut(math.inf)
         with power.through(power.Fuse(cut.step, lambda: self._strike(cut.victim))) as fuse:
@@ -176,6 +241,10 @@ class Household:
         for _, part in self._followed:
             part.cut_at = command.cut_at
         self._count(command)
+        if line.startswith("deploy") and command.plan:
+            self._deployed[command.app] = command.compose
+        if not self.failure:  # of a start, which `_settle` raises
+            self.ways_back.end(command, is_well=not self.troubled_steps)
         if line.startswith("backup") and world.has_bucket:
             self.oracle.check_backups(has_failed=bool(command.error or any(command.output)))
         if command.cut_at:
@@ -217,6 +286,13 @@ class Household:
         self.oracle.check_grants()
         if self._awaits_import(command.app):
             self.original.write()
+        if (
+            command.line.startswith("export")
+            and not any(line.startswith("stopping") for line in command.output)
+            and self.is_running(command.app)
+        ):
+            with power.through(None):
+                self._write(self.node_of(command.app), command.app)
         self.between_calls()
 
     def _after_cut(self, command, then):
@@ -261,6 +337,16 @@ class Household:
                     Path(added[-1].path).write_bytes(added[-1].content)
         self.oracle.note_files(node, added)
         return added
+
+    @step
+    def delete_files(self):
+        """A person deletes the files that people have added, by mistake. The apps' files stay."""
+        for node, machine in self.world.nodes.items():
+            with machine.entered():
+                paths = [path for path in self.oracle.in_place[node] if path.endswith(".jpg") and os.path.exists(path)]
+                for path in paths:
+                    os.unlink(path)
+            self.oracle.note_files(node, [], paths)
 
     @step
     def pass_days(self, days):
@@ -364,6 +450,7 @@ class Household:
                 self.finding_of(app)
             elif self.is_running(app) and self._write(self.node_of(app), app):
                 self.oracle.end(app)
+                self.ways_back.check_history(app)
         for node in NODES:
             self.oracle.note_owners(node)
         has_disks = all(not machine.full and all(machine.disks.values()) for machine in world.nodes.values())
@@ -377,6 +464,10 @@ class Household:
 
     def node_of(self, app):
         return self.world.swarm.holder(app)
+
+    def has_copies(self, app):
+        """Return whether both nodes have files in an app's folder."""
+        return all(self.files_in(home.folder_of(app), node) for node in NODES)
 
     def is_running(self, app):
         return any(engine.is_running(app) for engine in self.world.engines.values())
@@ -402,6 +493,7 @@ class Household:
                     self.original.note_start(node, container)
                     return True
                 self.oracle.check_start(node, app, image)
+                self.ways_back.note_start(node, app)
             except Violation as violation:  # not through the product, where a later error could replace it
                 self.failure = self.failure or violation
             if not self._write(node, app) and not home.files_of(app, home.volume_of(app)):

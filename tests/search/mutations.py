@@ -3,9 +3,10 @@
 from dataclasses import replace
 
 from omega.apps.node import journal
-from omega.apps.node.checkpoints import scope, store
+from omega.apps.node.checkpoints import model, scope, store
 from omega.core import files, mounts
-from omega.plans import gate
+from omega.plans import gate, restore
+from rpiomega.actions.deploy import deployed_files
 from tests.search.home import within
 
 
@@ -66,11 +67,46 @@ def delete_new_files(patch):
             files.remove_tree(path)
 
     patch.setattr(store, "displace", displace)
+    expire_edits(patch)
 
 
 def open_gate(patch):
     """D9: an earlier version gets its permissions back."""
     patch.setattr(gate, "admit", lambda cluster, current, target, allow=(): gate.Admission(target, []))
+
+
+def expire_edits(patch):
+    """The data from before a rollback expires, with the only copy of what was edited since the update."""
+    original = model.Checkpoint.expires.fget
+
+    def expires(checkpoint):
+        return checkpoint.created + model.LIFETIME if checkpoint.reason == model.ROLLBACK else original(checkpoint)
+
+    patch.setattr(model.Checkpoint, "expires", property(expires))
+
+
+def prune_early(patch):
+    """Only the two newest checkpoints of updates stay."""
+    original = store.prune
+
+    def prune(app):
+        original(app)
+        if not journal.phase(app.name):
+            for checkpoint in [item for item in store.read_all(app.name) if item.reason == model.UPDATE][:-2]:
+                store.delete(app, checkpoint)
+
+    patch.setattr(store, "prune", prune)
+
+
+def skip_libraries(patch):
+    """A restore adds nothing to a library that has a file."""
+    original = restore.Stage
+    patch.setattr(restore, "Stage", lambda backup, release, libraries: original(backup, release))
+
+
+def trust_any_checkout(patch):
+    """An outdated checkout undoes a deployment."""
+    patch.setattr(deployed_files, "require_seen", lambda *_: None)
 
 
 MUTATIONS = {
@@ -81,4 +117,8 @@ MUTATIONS = {
     "D5": skip_nested_paths,
     "D6": delete_new_files,
     "D9": open_gate,
+    "expiry": expire_edits,
+    "pruning": prune_early,
+    "library": skip_libraries,
+    "checkout": trust_any_checkout,
 }

@@ -17,7 +17,7 @@ from tests.search.owner import paths_in
 from tests.search.world import BUCKET
 
 LEAVES_ALONE = re.compile("as it is")
-REWINDS = re.compile("restore app|kept restore|rollback .*--with-data")
+REWINDS = re.compile("restore app|kept restore|rollback .*--with-data|rebuild --data")
 
 
 class Violation(AssertionError):
@@ -90,14 +90,9 @@ class AppFacts:
 
 @dataclass
 class Displaced:
-    """
-    A file that has left its place.
-
-    :param may_expire: it is from an app's folder, or an app's later content of a file
-    """
+    """A file that has left its place."""
 
     app: str
-    may_expire: bool
     changes: list
     was_listed: bool = False
 
@@ -224,14 +219,20 @@ class Oracle:
                     self._checked_backups.add((app, *backup.snapshots))
                     self._check_backup(app, backup, has_failed)
 
+    def files_of_backup(self, backup):
+        return {file for snapshot in backup.snapshots for file in self._snapshot(backup.node, snapshot)}
+
     def _check_backup(self, app, backup, has_failed):
-        saved = {file for snapshot in backup.snapshots for file in self._snapshot(backup.node, snapshot)}
+        self.check_copy(app, self.files_of_backup(backup), "backup", has_failed)
+
+    def check_copy(self, app, saved, kind, may_lack_paths=False):
+        """Check that the files of a backup or an export are one state of an app."""
 
         def files_of(directory):
             return {file for file in saved if file.path.startswith(f"{directory}/{app}.")}
 
         if not self.apps[app].may_start_empty:
-            self._require_commit(app, files_of, f"the backup of {app} has", may_lack_paths=has_failed)
+            self._require_commit(app, files_of, f"the {kind} of {app} has", may_lack_paths)
 
     def _require_commit(self, app, files_of, subject, may_lack_paths=False):
         serial = max((file.serial for file in files_of(volume_of(app))), default=0)
@@ -287,12 +288,10 @@ class Oracle:
             has_gone = before.get(file.path) == file
             change = self._cause(node, file, has_gone)
             app = change.command.app
-            is_in_folder = within(file.path, folder_of(app))
             if not has_gone and change.puts_files_back:
                 self._note_put_back(file)
             elif has_gone:
-                may_expire = is_in_folder or file.path.endswith(".state")
-                self.displaced[file] = Displaced(app, may_expire, list(self.apps[app].changes))
+                self.displaced[file] = Displaced(app, list(self.apps[app].changes))
         for file in after.values():
             if file.path not in before or before[file.path] != file:
                 self.displaced.pop(file, None)
@@ -335,7 +334,7 @@ class Oracle:
                 self._require_named(file, displaced, names)
             elif displaced.app in unfinished and file in anywhere:
                 continue
-            elif self._may_be_gone(file, displaced):
+            elif self._has_moved(file, displaced.app):
                 del self.displaced[file]
             else:
                 raise Violation(1, f"{file} is {'not in `kept ls`' if file in anywhere else 'lost'}")
@@ -366,7 +365,5 @@ class Oracle:
             raise Violation(1, f"{file} is in {names}, which the command has not named")
         displaced.was_listed = True
 
-    def _may_be_gone(self, file, displaced):
-        if self.in_place.get(self.world.swarm.holder(displaced.app), {}).get(file.path) == file:
-            return True  # it has moved with its app
-        return displaced.may_expire and displaced.was_listed
+    def _has_moved(self, file, app):
+        return self.in_place.get(self.world.swarm.holder(app), {}).get(file.path) == file

@@ -3,7 +3,9 @@
 import argparse
 import contextlib
 import functools
+import os
 import re
+import shutil
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -14,7 +16,7 @@ from omega.apps import naming
 from omega.apps.node import control, inspection
 from omega.apps.node.importing import survey
 from omega.apps.records.record_store import AppRecord
-from omega.core import service_data
+from omega.core import files, service_data
 from omega.core.errors import Failure
 from omega.plans import backups, kept, move, restore
 from omega.plans.cluster import Cluster, SiteFacts
@@ -23,8 +25,10 @@ from omega.plans.remove import plan_removal
 from omega.plans.rollback import RollbackRequest, gather_rollback, plan_rollback, read_versions
 from omega.plans.transport import User
 from omega.plans.update import UpdateOptions, gather_app, plan_update
+from rpiomega.actions import export, rebuild
+from rpiomega.actions.app_files import DeployedApp
 from rpiomega.actions.build import Builds
-from rpiomega.actions.deploy import lifecycle, listing, records, run
+from rpiomega.actions.deploy import deployed_files, lifecycle, listing, records, run, stored_sources
 from rpiomega.actions.deploy.app import AppDeployment, DeployRequest
 from rpiomega.actions.deploy.consent import PermissionRequest
 from rpiomega.actions.importing import fetch
@@ -40,13 +44,17 @@ from rpiomega.health.status import services
 from rpiomega.health.status.view import ClusterView, NodeEntry
 from rpiomega.node.steps.cluster import ClusterStatus
 from rpiomega.node.steps.services import Service
+from rpiomega.remote.phases import run_phases
 from rpiomega.site.schema import Site
 from tests.search import power
 from tests.search.home import APPS, MASTER, NODES, SOCKET, folder_of
 from tests.search.stand_in_salt import WorldTransport
+from tests.search.stand_in_session import Connection, ExportWriter, WorldRebuild, run_on_each
 from tests.search.world import ADDRESSES
 
 TIMEOUT = 60
+CHECKOUTS = ("/first", "/second")  # the site's folders, as on two computers
+EXPORT = "/export"
 SITE = SiteFacts(ADDRESSES, [MASTER], backed_up=NODES, master=MASTER)
 
 
@@ -74,10 +82,12 @@ class Command(User):
     One command, and its owner: who confirms the plan, says which paths are libraries, and accepts no risk.
 
     :param plan: the lines from before the first change; `output` has all lines
+    :param checkout: one of CHECKOUTS
     """
 
     line: str
     compose: Compose = None
+    checkout: str = CHECKOUTS[0]
     plan: list = field(default_factory=list)
     output: list = field(default_factory=list)
     error: Failure = None
@@ -86,7 +96,7 @@ class Command(User):
 
     @property
     def app(self):
-        return next((word for word in self.line.split() if word in APPS), "")
+        return next((word for word in re.split("[ =]", self.line) if word in APPS), "")
 
     @property
     def moved_apps(self):
@@ -132,6 +142,7 @@ def _parser():
     parser = argparse.ArgumentParser("rpiomega")
     parser.add_argument("words", nargs="+")
     parser.add_argument("--allow", action="append", default=[])
+    parser.add_argument("--data", action="append", default=[])
     parser.add_argument("--at", type=float, default=0)
     for option in ("--to", "--node", "--from"):
         parser.add_argument(option, default="")
@@ -156,6 +167,15 @@ def execute(world, command, between_calls):
             if options.words[0] == "import":
                 _import(cluster, command, options, world.listed)
                 return
+            if options.words[0] == "rebuild":
+                _rebuild(world, cluster, options)
+                return
+            if options.words[0] == "export":
+                _export(cluster, command.app)
+                return
+            if options.words[0] == "deploy":
+                _deploy(cluster, command, options)
+                return
             lock = move.lock if options.words[0] == "move" else Cluster.lock
             with lock(cluster, command.app, TIMEOUT):
                 _change_app(cluster, command, options)
@@ -169,9 +189,7 @@ def execute(world, command, between_calls):
 def _change_app(cluster, command, options):
     app = command.app
     verb, _, argument = (part.strip() for part in " ".join(options.words).partition(app))
-    if verb == "deploy":
-        _deploy(cluster, _project(app, command.compose), options)
-    elif verb in ("start", "restart"):
+    if verb in ("start", "restart"):
         cluster.call(cluster.placement.app_node(app), control.start, app, [], TIMEOUT, verb == "restart")
     else:
         cluster.execute(_prepare(cluster, verb, app, argument, options))
@@ -197,14 +215,74 @@ def _prepare(cluster, verb, app, argument, options):
     return kept.prepare_deletion(cluster, app, argument)
 
 
-def _deploy(cluster, project, options):
+def _deploy(cluster, command, options):
+    """Run the real command, for a project whose file has the text of its `Compose`."""
+    project = _project(command.app, command.compose)
+    with power.through(None):
+        files.write(str(project.files[0]), repr(command.compose))
+        os.makedirs(command.checkout, exist_ok=True)
+    session = _session(cluster)
+    session.site_file = Path(command.checkout, "site.sls")
     request = DeployRequest(node=options.node, pull=options.pull, timeout=TIMEOUT, allow=tuple(options.allow))
-    if deployment := _prepare_deployment(cluster, project, request):
-        deployment.run()
+    with _without_ssh(cluster) as patch:
+        patch.setattr(run, "prepare", lambda *_: _prepare_deployment(cluster, project, request))
+        run.deploy(session, project, request)
+
+
+def _rebuild(world, cluster, options):
+    session = _session(cluster)
+    choices = dict(choice.split("=") for choice in options.data)
+    with _without_ssh(cluster) as patch:
+        patch.setattr(rebuild, "SshCluster", lambda _: cluster)
+        action = WorldRebuild(world, session, choices, (), options.allow)
+        action.check()
+        run_phases(session, [*action.teardown_phases(), *action.build_phases()])
+
+
+def _export(cluster, app):
+    @contextlib.contextmanager
+    def locked(*_):
+        with cluster.lock(app, TIMEOUT):
+            yield DeployedApp(cluster, read_app_record(cluster, app), cluster.placement.app_node(app), "")
+
+    with power.through(None):
+        shutil.rmtree(EXPORT, ignore_errors=True)
+    cluster.session = _session(cluster)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(DeployedApp, "locked", locked)
+        patch.setattr(DeployedApp, "connect", lambda _: None)
+        patch.setattr(export, "Peer", lambda _, node, *__: SimpleNamespace(node=node, sent=0))
+        patch.setattr(export, "_writer", lambda *_: ExportWriter.opened(cluster.transport, EXPORT))
+        export.export(cluster.session, export.ExportRequest(app, export.Destination(EXPORT), timeout=TIMEOUT))
+
+
+@contextlib.contextmanager
+def _without_ssh(cluster):
+    """Let the actions reach the master through a cluster. Yield the MonkeyPatch."""
+    with pytest.MonkeyPatch.context() as patch:
+        for module in (deployed_files, listing, stored_sources):
+            patch.setattr(module, "connect_master", lambda session: session.master())
+        patch.setattr(run.lock, "hold", lambda _, name, timeout: cluster.lock(name, timeout))
+        patch.setattr(records, "read", lambda *_: cluster.read_records())
+        patch.setattr(records, "require_own", lambda *_: None)
+        yield patch
 
 
 def _session(cluster):
-    return SimpleNamespace(site=_site(), yes=True, dry_run=cluster.dry_run, say=cluster.say, warn=cluster.warn)
+    return SimpleNamespace(
+        site=_site(),
+        site_option="",
+        yes=True,
+        overwrite=False,
+        dry_run=cluster.dry_run,
+        say=cluster.say,
+        warn=cluster.warn,
+        command_log=SimpleNamespace(write=lambda line: None),
+        select=lambda: list(NODES),
+        node=lambda name, row=None: Connection(cluster.transport, name),
+        master=lambda: Connection(cluster.transport, MASTER),
+        run=run_on_each,
+    )
 
 
 def _prepare_deployment(cluster, project, request):
@@ -235,14 +313,12 @@ def _import(cluster, command, options, listed):
         return _prepare_deployment(own, project, request)
 
     old_host = OldHost(host, cluster.call(host, survey.read), is_node=True)
-    with pytest.MonkeyPatch.context() as patch:
+    with _without_ssh(cluster) as patch:
         patch.setattr(importing, "_connected", lambda *_: contextlib.nullcontext((cluster, old_host)))
-        patch.setattr(importing.lock, "hold", lambda _, name, timeout: cluster.lock(name, timeout))
         patch.setattr(fetch, "_load", lambda name, paths, *_: _project(name, command.compose, paths[0].parent))
         patch.setattr(run, "prepare", prepare)
         patch.setattr(ProxyImport, "settle", lambda _, candidates, *__: (candidates, []))
         patch.setattr(listing, "remember", lambda _, project: listed.update({project.name: None}))
-        patch.setattr(records, "require_own", lambda *_: None)
         patch.setattr(sources, "keep_secrets_out_of_git", lambda *_: None)
         request = ImportRequest(host, (app,), options.node, tuple(options.allow), timeout=TIMEOUT)
         importing.import_projects(session, request)
@@ -283,6 +359,19 @@ def _site():
     return Site.model_validate({"cluster": "home", "nodes": nodes})
 
 
+def seen_by(world, app, checkout):
+    """Return {a path in a checkout: its text} of the record of what it has seen of an app."""
+    with world.workstation.entered():
+        return {path.relative_to(checkout): path.read_text() for path in Path(checkout).rglob(f"*.{app}.seen")}
+
+
+def copy_checkout(world, app, source, target):
+    """Let a checkout see what another has seen of an app, as `site add --from` would."""
+    for path, text in seen_by(world, app, source).items():
+        with world.workstation.entered():
+            files.write(str(target / path), text)
+
+
 # -- the commands that change nothing ----------------------------------------------------------------------
 
 
@@ -296,6 +385,11 @@ def backup_list(world):
     """Return {app: its backups}."""
     with world.workstation.entered():
         return backups.list_all(_connect(world, Command("backup list")), APPS)
+
+
+def describe_backup(app, backup):
+    """Return the line with which a restore names its backup."""
+    return backups.describe(app, backup)[0]
 
 
 def history(world, app):

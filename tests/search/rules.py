@@ -73,6 +73,7 @@ class Search(RuleBasedStateMachine):
         for app, (uses, granted) in zip(apps, projects):
             if app not in self.home.projects:
                 self.home.deploy(app, mounts_of(app, uses if is_crowded else uses[:1]), grants=granted, node=node)
+        self.home.add_files()
         self.home.run(f"backup now {node}")
         self.home.update(apps[0])
 
@@ -82,11 +83,15 @@ class Search(RuleBasedStateMachine):
         granted=grants,
         variable=st.sampled_from([0, 1]),
         image=weighted({"": 4, "good": 1, "bad": 1}),
-        cut=cuts(45),
+        cut=cuts(60),
     )
     def deploy(self, which, uses, granted, variable, image, cut):
         app = self.apps[which]
         self.home.deploy(app, mounts_of(app, uses), grants=granted, variable=variable, image=image, cut=cut)
+
+    @rule(which=which_app, variable=st.sampled_from([None, 2]), cut=cuts(60))
+    def deploy_from_second_checkout(self, which, variable, cut):
+        self.home.deploy_from_second_checkout(self.apps[which], variable, cut=cut)
 
     @rule(which=which_app, cut=cuts(50))
     def good_update(self, which, cut):
@@ -139,8 +144,22 @@ class Search(RuleBasedStateMachine):
         if line.startswith("rm"):  # or else its other commands would be refused
             self.home.deploy(app, self.home.projects[app].mounts, node=node)
 
-    @rule(days=weighted({0: 3, 1: 1, 15: 2}))
-    def live(self, days):
+    @rule(which=which_app, cut=cuts(80))
+    def export(self, which, cut):
+        self.home.export(self.apps[which], cut=cut)
+
+    @rule(which=which_app, loses_worker=st.booleans(), node=nodes, allow=allow, cut=cuts(50))
+    def rebuild(self, which, loses_worker, node, allow, cut):
+        app = self.apps[which]
+        if loses_worker and self.node(which) == WORKER and not self.home.troubled_steps:
+            self.home.restore_elsewhere(app)
+            self.home.deploy(app, self.home.projects[app].mounts, variable=1)  # without its permissions
+        self.home.rebuild(f"--data {app}={node}{allow}" if self.home.has_copies(app) else "", cut=cut)
+
+    @rule(days=weighted({0: 3, 1: 1, 13: 1, 15: 2}), is_careless=weighted({False: 2, True: 1}))
+    def live(self, days, is_careless):
+        if is_careless:
+            self.home.delete_files()
         self.home.add_files()
         if days:
             self.home.pass_days(days)

@@ -24,6 +24,7 @@ class Swarm:
     labels: dict = field(default_factory=dict)  # {node: its labels}
     supervisors: dict = field(default_factory=dict)  # {app: the record from which its service was created}
     tags: dict = field(default_factory=dict)  # {image: its current digest}
+    down: set = field(default_factory=set)  # the nodes that the managers have lost
 
     def holder(self, app):
         """Return the node with an app's label, or ""."""
@@ -35,7 +36,7 @@ class Swarm:
                 "ID": node,
                 "Version": {"Index": 1},
                 "Spec": {"Labels": dict(self.labels.get(node, {}))},
-                "Status": {"State": "ready", "Addr": address},
+                "Status": {"State": "down" if node in self.down else "ready", "Addr": address},
             }
             for node, address in self.addresses.items()
         ]
@@ -152,6 +153,8 @@ class Engine:
 
     def _mount(self, project, mount):
         if mount["type"] == "bind":
+            if mount.get("bind", {}).get("create_host_path"):
+                os.makedirs(mount["source"], exist_ok=True)
             return _bind(mount["source"], mount["target"], not mount.get("read_only"))
         definition = project["volumes"][mount["source"]]
         volume = self.add_volume(definition["name"], definition.get("labels"), definition.get("driver_opts"))
@@ -178,11 +181,13 @@ class Engine:
     def _list(self, kind, labels=()):
         if kind == "containers":
             return [dict(item) for item in self.containers.values() if _has_labels(item, labels)]
+        if kind in ("networks", "configs", "secrets", "images"):
+            return []
         if kind in ("nodes", "services", "tasks"):
             return getattr(self._swarm, kind)()
-        info = {"DockerRootDir": layout.DEFAULT_DOCKER_ROOT}
+        info = {"DockerRootDir": layout.DEFAULT_DOCKER_ROOT, "Swarm": {}}
         volumes = {"Volumes": list(self.volumes.values())}
-        return {"volumes": volumes, "info": info, "version": {"Arch": "arm64"}, "_ping": "OK", "networks": []}[kind]
+        return {"volumes": volumes, "info": info, "version": {"Arch": "arm64"}, "_ping": "OK"}[kind]
 
     def _inspect(self, kind, name):
         if kind == "distribution":

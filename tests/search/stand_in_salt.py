@@ -44,7 +44,7 @@ class WorldTransport(Transport):
         self._between_calls = between_calls
 
     def send(self, node, request, read_only):
-        return self._call(node, request.function, lambda: rpc.execute(request, self._caller()), read_only)
+        return self.run(node, request.function, lambda: rpc.execute(request, self._caller()), read_only)
 
     def call_salt(self, node, call):
         if call.function == "swarm.deploy_stack":
@@ -53,7 +53,7 @@ class WorldTransport(Transport):
             function = functools.partial(self._remove_stack, call.on_commit, **call.arguments)
         else:
             function = functools.partial(execution.call, salt_functions(), call.function, rpc.to_json(call.arguments))
-        return rpc.to_json(self._call(node, call.function, function, call.read_only))
+        return rpc.to_json(self.run(node, call.function, function, call.read_only))
 
     def copy(self, source, target, copy_pass):
         """Run `rsync.run` on both nodes, with the stand-in in place of the two ends of the program."""
@@ -66,17 +66,18 @@ class WorldTransport(Transport):
             stand_in_copies.mirror(directory, stream)
 
         with mock.patch.multiple(rsync, send=send, receive=receive):
-            self._call(source, "send", lambda: rsync.run(rsync.SEND, copy_pass, 0, 1), read_only=True)
-            self._call(target, "receive", lambda: rsync.run(rsync.RECEIVE, copy_pass, 0, 1), read_only=False)
+            self.run(source, "send", lambda: rsync.run(rsync.SEND, copy_pass, 0, 1), read_only=True)
+            self.run(target, "receive", lambda: rsync.run(rsync.RECEIVE, copy_pass, 0, 1), read_only=False)
         return len(stream)
 
     @contextlib.contextmanager
     def lock(self, name, timeout):
         with contextlib.ExitStack() as stack:
-            self._call(MASTER, "lock", lambda: stack.enter_context(in_progress.hold(name, timeout)), read_only=True)
+            self.run(MASTER, "lock", lambda: stack.enter_context(in_progress.hold(name, timeout)), read_only=True)
             yield
 
-    def _call(self, node, description, function, read_only):
+    def run(self, node, description, function, read_only):
+        """Return the result of a function on a node."""
         power.step(f"call {description} on {node}", counts=not read_only)
         try:
             with self._world.nodes[node].entered(), job.called_by(self._caller()):

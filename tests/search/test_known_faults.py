@@ -1,7 +1,7 @@
 """
 Sequences that once lost data. Each step checks all invariants, so a test asserts only what is particular to it.
 
-D1 to D14 were found by hand, and the last sections by a trial and by the search.
+D1 to D14 were found by hand, and the last sections by trials and by the search.
 """
 
 import functools
@@ -112,7 +112,7 @@ def test_d6_nor_do_the_files_that_a_failed_version_has_accepted_into_a_volume(ho
     before = home.files_in(volume_of("photos"))
     home.update("photos", is_bad=True)
     home.pass_days(400)
-    (entry,) = owner.kept_ls(home.world)
+    (entry,) = [entry for entry in owner.kept_ls(home.world) if entry.reason == "displaced"]
     accepted = {file for place, file in home.oracle.scan(MASTER).items() if place.startswith(entry.path)}
     assert accepted
     assert not accepted & before
@@ -124,7 +124,7 @@ def test_d6_photos_from_before_a_rollback_never_expire(home):
     home.add_files()
     done(home.run("rollback photos --with-data"))
     home.pass_days(400)
-    assert [entry.reason for entry in owner.kept_ls(home.world)] == ["displaced"]
+    assert [entry.reason for entry in owner.kept_ls(home.world)] == ["before-rollback", "displaced"]
 
 
 def test_d7_rm_leaves_the_volume_from_before_rpiomega(home):
@@ -229,29 +229,6 @@ def test_d14_a_rollback_never_takes_the_data_of_a_failed_start(home):
     assert home.started_on("films") == before
 
 
-@pytest.mark.parametrize(
-    ("mutation", "invariant", "scenario"),
-    [
-        ("D1", 2, functools.partial(test_d1_a_rollback_leaves_a_path_that_the_app_has_given_up, mounts={})),
-        ("D2", 2, test_d2_rm_does_not_empty_a_disk_in_the_folder),
-        ("D3", 3, test_d3_a_cut_between_the_paths_of_a_restore_is_finished_and_not_backed_up),
-        ("D4", 2, test_d4_a_restore_leaves_an_app_inside_its_mount),
-        ("D5", 3, test_d5_a_failed_update_returns_a_path_inside_another_apps_mount),
-        ("D6", 1, test_d6_photos_from_before_a_rollback_never_expire),
-        (
-            "D9",
-            5,
-            functools.partial(test_d9_no_way_back_grants_anything_unasked, line="rollback films", grant="public"),
-        ),
-    ],
-)
-def test_the_oracle_notices_a_fault_that_comes_back(home, monkeypatch, mutation, invariant, scenario):
-    MUTATIONS[mutation](monkeypatch)
-    with pytest.raises(Violation) as raised:
-        scenario(home)
-    assert raised.value.invariant == invariant
-
-
 # -- found by an owner's trial -----------------------------------------------------------------------------
 
 
@@ -281,6 +258,132 @@ def test_the_undo_of_a_restore_names_the_files_that_it_has_not_returned(home):
     undo = done(home.run(f"kept restore films {kept(home, 'before-restore')[0]}"))
     (rest,) = kept(home, "displaced")
     assert any(rest in line for line in undo.output)
+
+
+def test_a_restore_returns_the_lost_files_of_a_library_that_is_not_empty(home):
+    home.deploy("photos", {PHOTOS: "library"})
+    added = {file for file in home.add_files() if file.path.startswith(PHOTOS)}
+    home.run("backup now pi1")
+    home.delete_files()
+    done(home.run("restore app photos"))
+    assert added <= home.files_in(PHOTOS)
+
+
+def test_the_checkpoint_of_an_update_outlasts_a_rollback_and_the_way_forward(home):
+    home.deploy("films")
+    before = home.last_write("films")
+    home.update("films")
+    done(home.run("rollback films 1"))
+    done(home.run("rollback films 2"))
+    home.update("films")
+    home.update("films")
+    home.pass_days(13)
+    done(home.run("rollback films 1 --with-data"))
+    assert home.started_on("films") == before
+
+
+@pytest.mark.parametrize("has_bucket", [True, False])
+def test_an_edit_that_a_rollback_has_replaced_never_expires(home, has_bucket):
+    home.set_bucket(has_bucket)
+    home.deploy("films")
+    home.update("films")
+    edited = home.last_write("films")
+    done(home.run("rollback films --with-data"))
+    home.pass_days(400)
+    done(home.run(f"kept restore films {kept(home, 'before-rollback')[0]}"))
+    assert home.started_on("films") == edited
+
+
+def leave_former_copy(home, grant):
+    """The worker has a copy of a version with a permission that the app has given up since. Return its last write."""
+    home.deploy("films", grants=(grant,), node=WORKER)
+    home.run("backup now pi2")
+    former = home.last_write("films")
+    done(home.restore_elsewhere("films"))
+    done(home.deploy("films", variable=1))
+    return former
+
+
+def test_a_rebuild_asks_before_a_former_copy_gets_its_permission_back(home):
+    former = leave_former_copy(home, "socket")
+    assert home.rebuild("--data films=pi2").error.kind == "permission"
+    assert home.node_of("films") == MASTER
+    done(home.rebuild("--data films=pi2 --allow=all"))
+    assert (home.node_of("films"), home.started_on("films")) == (WORKER, former)
+    done(home.update("films"))
+
+
+def test_a_rebuild_keeps_the_route_of_a_former_copy_private(home):
+    leave_former_copy(home, "public")
+    done(home.rebuild("--data films=pi2"))
+    assert home.node_of("films") == WORKER
+
+
+def test_no_rebuild_begins_during_a_move(home):
+    home.deploy("films", {FILMS: "own"})
+    rebuild = run_meanwhile(home, owner.Command("rebuild --data films=pi1"), lambda: not home.is_running("films"))
+    done(home.run("move films --to pi2"))
+    assert rebuild.error.kind == "locked"
+
+
+@pytest.mark.parametrize("step", [None, Cut("compose up", "workstation")])
+def test_an_outdated_checkout_does_not_undo_a_deployment(home, step):
+    home.deploy("films", grants=("socket",))
+    home.deploy("films", variable=1, cut=step)
+    assert home.deploy_from_second_checkout("films").error.kind == "unseen_changes"
+    done(home.deploy_from_second_checkout("films", variable=2))
+    done(home.deploy("films", variable=3))
+
+
+def test_an_export_has_the_last_write_and_the_files_of_people(home):
+    home.deploy("photos", {PHOTOS: "own"})
+    home.add_files()
+    done(home.export("photos"))
+    assert home.is_running("photos")
+
+
+def test_another_project_does_not_start_on_the_data_of_a_removed_app_unasked(home):
+    home.deploy("films")
+    before = home.last_write("films")
+    done(home.run("rm films"))
+    other = owner._project("films", Compose(), Path("/elsewhere"))
+    with mock.patch.object(owner, "_project", lambda *_: other):
+        assert home.run("deploy films").error.kind == "former_data"
+        done(home.run("deploy films --allow=former-data"))
+        done(home.run("rm films"))
+        done(home.run("deploy films"))  # now it is the same project
+    assert home.started_on("films") > before
+
+
+# -- the oracle ------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("mutation", "invariant", "scenario"),
+    [
+        ("D1", 2, functools.partial(test_d1_a_rollback_leaves_a_path_that_the_app_has_given_up, mounts={})),
+        ("D2", 2, test_d2_rm_does_not_empty_a_disk_in_the_folder),
+        ("D3", 3, test_d3_a_cut_between_the_paths_of_a_restore_is_finished_and_not_backed_up),
+        ("D4", 2, test_d4_a_restore_leaves_an_app_inside_its_mount),
+        ("D5", 3, test_d5_a_failed_update_returns_a_path_inside_another_apps_mount),
+        ("D6", 1, test_d6_photos_from_before_a_rollback_never_expire),
+        (
+            "D9",
+            5,
+            functools.partial(test_d9_no_way_back_grants_anything_unasked, line="rollback films", grant="public"),
+        ),
+        ("D9", 5, test_a_rebuild_keeps_the_route_of_a_former_copy_private),
+        ("expiry", 1, functools.partial(test_an_edit_that_a_rollback_has_replaced_never_expires, has_bucket=True)),
+        ("pruning", 7, test_the_checkpoint_of_an_update_outlasts_a_rollback_and_the_way_forward),
+        ("library", 7, test_a_restore_returns_the_lost_files_of_a_library_that_is_not_empty),
+        ("checkout", 5, functools.partial(test_an_outdated_checkout_does_not_undo_a_deployment, step=None)),
+    ],
+)
+def test_the_oracle_notices_a_fault_that_comes_back(home, monkeypatch, mutation, invariant, scenario):
+    MUTATIONS[mutation](monkeypatch)
+    with pytest.raises(Violation) as raised:
+        scenario(home)
+    assert raised.value.invariant == invariant
 
 
 # -- found by the search -----------------------------------------------------------------------------------

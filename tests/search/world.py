@@ -163,8 +163,12 @@ class World:
         for node, machine in self.nodes.items():
             if not machine.is_on:
                 machine.boot()
-                self.engines[node].lose_power()
-                self.tasks = {task: has_started for task, has_started in self.tasks.items() if task[0] != node}
+                self.restart_docker(node)
+        self.swarm.down.clear()
+
+    def restart_docker(self, node):
+        self.engines[node].lose_power()
+        self.tasks = {task: has_started for task, has_started in self.tasks.items() if task[0] != node}
 
     def run_daemons(self):
         """Give Swarm, each supervisor and the recovery of each release one turn."""
