@@ -10,7 +10,7 @@ import os
 
 import yaml
 
-from omega.core import files
+from omega.core import files, input_limits, limited_yaml
 from omega.core.errors import Failure
 
 
@@ -21,9 +21,10 @@ class KeyFileError(Failure):
 def read(path: str) -> dict[str, str]:
     """Return ``{key_id, key}`` from a key file. Raise KeyFileError if it cannot be used."""
     try:
-        with open(path, encoding="utf-8") as file:
-            mode = os.fstat(file.fileno()).st_mode & 0o777
-            content = yaml.load(file, yaml.BaseLoader)  # no type conversion: an ID may look like a number
+        mode = os.stat(path).st_mode & 0o777
+        text = input_limits.read(path).decode("utf-8")
+        yaml.compose(text, limited_yaml.Loader)
+        content = yaml.load(text, yaml.BaseLoader)  # no type conversion: an ID may look like a number
     except FileNotFoundError:
         raise KeyFileError(f"{path} does not exist: write the two lines `key_id: ...` and `key: ...` to it") from None
     except OSError as error:

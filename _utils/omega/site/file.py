@@ -75,7 +75,10 @@ def parse(text: str) -> Any:
         # Not str(error), which quotes the line: it may contain a secret.
         context = error.context and error.context_mark and f"{error.context} on line {error.context_mark.line + 1}"
         cause = f"{error.problem} ({context})" if context else str(error.problem)
-        raise InvalidYaml(cause, error.problem_mark.line + 1 if error.problem_mark else None) from None
+        line = error.problem_mark.line + 1 if error.problem_mark else None
+        if line and (hint := plain_yaml.invisible_cause(text, line)):
+            cause += f"; {hint}"
+        raise InvalidYaml(cause, line) from None
     except (KeyError, AttributeError):  # PyYAML's errors for `!!bool text` and `!!timestamp text`
         raise InvalidYaml("a value does not match its tag; delete the tag") from None
     except (yaml.YAMLError, ValueError) as error:

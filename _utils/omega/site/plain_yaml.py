@@ -26,6 +26,16 @@ def jinja(text: str) -> int | None:
     )
 
 
+def invisible_cause(text: str, line: int) -> str:
+    """Return a hint if a syntax error at a line, counted from 1, may be due to what looks like a space; else ""."""
+    for number, content in list(enumerate(text.splitlines()[:line], 1))[-2:]:
+        if re.match(" *\t", content):
+            return f"line {number} is indented with a tab: use spaces"
+        if re.search("(^ *|[:-])\xa0", content):
+            return f"line {number} has a no-break space, as from a web page: replace it with a space"
+    return ""
+
+
 def text(value: Any) -> str:
     """Convert a value to a string, with booleans spelled as in YAML: `true`, not `True`."""
     return str(value).lower() if isinstance(value, bool) else str(value)

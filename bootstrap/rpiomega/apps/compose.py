@@ -48,7 +48,7 @@ URL_PLACEHOLDERS = {
 _WARNING = re.compile(r'level=warning msg="(.*)"|WARN\[\d+\] (.*)')
 # Each word of an env file that may be a variable's name. Compose decides which of them are.
 _POSSIBLE_NAME = re.compile(r"(?<![\w.-])[A-Za-z_][\w.-]*+(?=\s*[=:])", re.ASCII)
-_COMMENT = re.compile(r"(^|\s)#.*")
+_COMMENT = re.compile(r"(^|\s)#[^\r\n]*")
 AUTO = "auto"
 OFF = "off"
 UPDATE_MODES = (AUTO, OFF)

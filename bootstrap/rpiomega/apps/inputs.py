@@ -12,6 +12,7 @@ from typing import Any, ClassVar
 import yaml
 
 from omega.core import input_limits, limited_yaml, mask
+from omega.site import plain_yaml
 from rpiomega.errors import BadInput
 
 SECTIONS = ("services", "networks", "volumes", "configs", "secrets")
@@ -95,12 +96,15 @@ def _require_at_most(limit: int, count: int, things: str, subject: Path) -> None
 
 
 def read_file(path: Path) -> bytes:
-    """Return the content of a Compose file or an env file. Raise BadInput, also if it is too large."""
+    """Return the content of a Compose file or an env file. Raise BadInput, also if it is too large, or in UTF-16."""
     try:
-        return input_limits.read(path)
+        content = input_limits.read(path)
     except OSError as error:
         hint = "check its path, size and permissions"
         raise BadInput(f"cannot be read: {error.strerror}", hint, subject=str(path)) from None
+    if b"\0" in content:
+        raise BadInput("it is not text in UTF-8", "save it with that encoding", subject=str(path))
+    return content
 
 
 def read_references(file: Path) -> Iterator[tuple[str, bool]]:
@@ -113,12 +117,14 @@ def read_references(file: Path) -> Iterator[tuple[str, bool]]:
 
 
 def _documents(file: Path) -> list[Any]:
+    content = read_file(file)
     try:
-        documents = list(yaml.load_all(read_file(file), _Loader))
+        documents = list(yaml.load_all(content, _Loader))
     except limited_yaml.LimitExceeded as error:
         raise BadInput(f"line {_line(error)}: {error.problem}", LIMITS_HINT, subject=str(file)) from None
     except (yaml.YAMLError, ValueError, KeyError, AttributeError) as error:  # its message may quote a secret
-        hint = "check the indentation, colons and quotes there, and in the line before"
+        invisible = plain_yaml.invisible_cause(content.decode(errors="replace"), _line(error))
+        hint = invisible or "check the indentation, colons and quotes there, and in the line before"
         raise BadInput(f"invalid YAML at line {_line(error)}", hint, subject=str(file)) from None
     for document in documents:
         if isinstance(document, dict):  # Compose rejects any other

@@ -10,6 +10,7 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
+from omega.core import input_limits
 from omega.core.authorized_keys import PUBLIC_KEY, difference, fingerprint, label
 from rpiomega.errors import NodeError, Refused
 from rpiomega.remote.ssh import Remote
@@ -23,7 +24,7 @@ GENERATE_HINT = "generate a key with `ssh-keygen -t ed25519`"
 def read_keys(path: Path) -> list[str]:
     """Return the public keys in a file. Raise NodeError if it is unreadable or has none."""
     try:
-        text = path.read_text(encoding="utf-8", errors="replace")
+        text = input_limits.read(path).decode("utf-8-sig", errors="replace")
     except OSError as error:
         raise NodeError(f"{path} cannot be read: {error.strerror}", "check its path and permissions") from None
     if "PRIVATE KEY" in text:

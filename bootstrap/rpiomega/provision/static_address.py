@@ -13,6 +13,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from omega.core import input_limits
 from omega.core.polling import TimedOut, until
 from omega.core.process import last_line
 from rpiomega.errors import NodeError, Stopped
@@ -150,7 +151,7 @@ def _secret_file(base: Path, name: str) -> str:
         raise NodeError(f"no Wi-Fi secret: {SECRET} is empty", "set network.wifi.secret_file", "network")
     try:
         mode = path.stat().st_mode
-        text = path.read_text(encoding="utf-8-sig").rstrip("\r\n")
+        text = input_limits.read(path).decode("utf-8-sig").rstrip("\r\n")
     except (OSError, UnicodeDecodeError) as error:
         # Do not print the value: the user may have entered the secret instead of a file name.
         cause = f"network.wifi.secret_file cannot be read: {getattr(error, 'strerror', 'it is not UTF-8 text')}"

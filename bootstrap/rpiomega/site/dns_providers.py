@@ -7,6 +7,7 @@ import re
 
 from dotenv.parser import parse_stream
 
+from omega.core import input_limits
 from omega.names.lego import PROVIDERS_URL, Credentials
 from rpiomega.errors import BadInput
 
@@ -36,6 +37,8 @@ def parse_credentials(text: str, provider: str) -> Credentials:
 
     :raises BadInput: the text is neither, or the provider needs more than a token. The error never quotes the text
     """
+    if len(text) > input_limits.MAX_FILE_SIZE:
+        raise BadInput(f"the token file is {input_limits.TOO_LARGE}", "name the file that has only the token")
     names = VARIABLES.get(provider, [])
     words = text.split()
     if len(names) == len(words) == 1 and not re.match(f"{VARIABLE_NAME.pattern}=", words[0]):

@@ -311,3 +311,23 @@ def test_a_stack_gets_no_note_that_its_keys_need_swarm(project):
     loaded.notes.append("deploy.mode is only honored in Swarm mode")
     loaded.notes.append("deploy.labels are only applied to Swarm services")
     assert ["UNSET" in note for note in stack.notes(loaded, stack.convert(loaded))] == [True]
+
+
+@pytest.mark.parametrize("line_end", ["\n", "\r\n", "\r"])
+def test_line_ends_do_not_change_whose_path_a_mount_is(project, tmp_path, line_end):
+    text = line_end.join(["# A comment", "services: {web: {image: a, volumes: ['../shared:/d']}}"])
+    assert project(files={"compose.yaml": text}).local_path(f"{tmp_path}/shared") == tmp_path / "shared"
+
+
+@pytest.mark.parametrize(
+    ("content", "cause"),
+    [
+        ("services: {}".encode("utf-16"), "UTF-8"),
+        (b"services:\n\tweb: {}", "line 2 is indented with a tab"),
+        ("name:\xa0a\nservices: {}".encode(), "line 1 has a no-break space"),
+    ],
+)
+def test_an_invisible_cause_is_named(tmp_path, content, cause):
+    (tmp_path / "compose.yaml").write_bytes(content)
+    with pytest.raises(BadInput, match=cause):
+        compose.load([tmp_path / "compose.yaml"])

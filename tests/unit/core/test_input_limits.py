@@ -5,12 +5,14 @@ from pathlib import Path
 import pytest
 import yaml
 
+from omega.b2 import files as key_files
 from omega.core import input_limits, limited_yaml
 from omega.core.input_limits import MAX_DEPTH, MAX_FILE_SIZE, MAX_NODES, MAX_PROJECT_FILES, MAX_SERVICES, MAX_VALUES
 from omega.site import file as site_file
 from rpiomega.apps import compose
-from rpiomega.errors import BadInput
-from rpiomega.site import SiteError, load
+from rpiomega.errors import BadInput, NodeError
+from rpiomega.provision import admins
+from rpiomega.site import SiteError, dns_providers, load
 
 SERVICE = "services: {web: {image: a}}\n"
 
@@ -67,6 +69,20 @@ def test_a_project_beyond_a_limit_is_refused_before_compose_reads_it(tmp_path, m
         (tmp_path / name).write_text(text)
     with pytest.raises(BadInput, match="the limit of"):
         compose.load([tmp_path / "compose.yaml"], environment={})
+
+
+def test_files_with_keys_and_tokens_are_limited_too(tmp_path):
+    path = tmp_path / "key"
+    path.write_text(BEYOND["size"])
+    with pytest.raises(NodeError, match="the limit of"):
+        admins.read_keys(path)
+    with pytest.raises(BadInput, match="the limit of"):
+        dns_providers.parse_credentials(BEYOND["size"], "duckdns")
+    with pytest.raises(key_files.KeyFileError, match="the limit of"):
+        key_files.read(str(path))
+    path.write_text(BEYOND["block nesting"])
+    with pytest.raises(key_files.KeyFileError, match="not YAML"):
+        key_files.read(str(path))
 
 
 @pytest.mark.parametrize("loader", [limited_yaml.Loader, limited_yaml.ComposeLoader])
