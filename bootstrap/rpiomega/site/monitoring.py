@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pydantic import Field
 
-from rpiomega.site.values import Email, Host, MonitoringFile, Name, Section
+from rpiomega.site.values import Email, Host, Line, MonitoringFile, Name, Section
 
 MONITORING_MASTER_MEMORY_MB = 1500  # with less, Prometheus beside the Salt master leaves too little for apps
 
@@ -16,7 +16,7 @@ class EmailReceiver(Section):
     sender: Email = Field("", description="Sender; empty: the recipient.")
     server: Host = Field(description="SMTP server.")
     port: int = Field(587, ge=1, le=65535, description="Port of the SMTP server.")
-    user: str = Field("", description="SMTP user; empty: no authentication.")
+    user: Line = Field("", description="SMTP user; empty: no authentication.")
     password: MonitoringFile = Field("", description="File with the SMTP password.")
 
 
