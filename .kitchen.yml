@@ -24,15 +24,16 @@ provisioner:
   require_chef: false
   log_level: warning
   is_file_root: true                    # the whole checkout lands in /tmp/kitchen/srv/salt
-  salt_copy_filter: [.git, .venv, .lab, .kitchen, .hypothesis, .pytest_cache, .ruff_cache, __pycache__]
+  salt_copy_filter: [.git, .venv, .lab, .kitchen, .hypothesis, .pytest_cache, .mypy_cache, .ruff_cache, __pycache__]
   salt_state_top: /srv/top/top.sls      # the suite's own, found before salt/top.sls
   salt_minion_extra_config:
     file_roots:
-      base: [/tmp/kitchen/srv/top, /tmp/kitchen/srv/salt/salt]
+      base: [/tmp/kitchen/srv/top, /tmp/kitchen/srv/salt/salt, /tmp/kitchen/srv/served]
     module_dirs: [/tmp/kitchen/srv/salt]
     pillar_dirs: [/tmp/kitchen/srv/salt/_pillar]
     ext_pillar:
-      - rpiomega: {secrets: /etc/rpiomega/secrets}
+      # The state rpiomega.library fetches the formula's code from `archives`, which must be one of the file_roots.
+      - rpiomega: {secrets: /etc/rpiomega/secrets, archives: /tmp/kitchen/srv/served}
   pillars:
     top.sls:
       base:

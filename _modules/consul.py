@@ -17,11 +17,15 @@ Consul's API, use the ``consul`` command.
 
 consul_url
     URL of the agent. Default: ``consul.url`` in the minion configuration or pillar, then the local agent's Unix
-    socket. The agent has no TCP port for HTTP; http://127.0.0.1:8500 also means its socket.
+    socket. The agent has no TCP port for HTTP; http://127.0.0.1:8500 also means its socket. The functions for snapshots
+    and servers ignore ``consul.url``.
 token
     ACL token. Default: ``consul.token`` in the minion configuration or pillar, then the node's own token. On the
     master, the functions for snapshots and servers use the management token. Prefer these defaults: Salt's job
-    cache stores arguments. A ``consul_url`` that names another agent gets neither of the cluster's tokens by default.
+    cache stores arguments. Another agent gets neither of the cluster's tokens by default.
+
+Both settings are only for your own calls: the formula's states never use them. With its own token, each node can write
+the keys below ``service/``, and a manager any key outside ``rpiomega/``.
 
 **Results.** Functions return ``{"res": True}`` with ``data`` or ``message``, or ``{"res": False, "kind", "message"}``
 where ``kind`` is unreachable, no_leader, timeout, denied, not_found, conflict, lost or bad_request. A missing or
@@ -68,11 +72,15 @@ def __virtual__():
 
 
 def _client(consul_url, token):
-    return consul_client.from_salt(__opts__, __pillar__, consul_url, token)
+    return consul_client.for_owner(__opts__, __pillar__, consul_url, token)
 
 
-def _management_client(consul_url=None, token=None):
-    return consul_client.management(__opts__, __pillar__, consul_url, token)
+def _management_client(consul_url, token):
+    """Return a client for this cluster's servers. The backups use it too, so `consul.url` must not redirect it."""
+    consul_url = consul_url or consul_client.own_url(__opts__, __pillar__)
+    if not token and consul_client.is_own_agent(__opts__, __pillar__, consul_url):
+        token = salt_pillar.management_token(__pillar__)
+    return _client(consul_url, token)
 
 
 # -- leader election ---------------------------------------------------------------------------------------
@@ -122,7 +130,7 @@ def leader(key, stale=False, consul_url=None, token=None):
 
     .. code-block:: bash
 
-        salt pi1 consul.leader service/leader
+        salt rpiomega-2 consul.leader service/leader
     """
     return result(consul_lock.holder(_client(consul_url, token), key, stale))
 
@@ -140,7 +148,7 @@ def resign(key, name=None, consul_url=None, token=None):
 
     .. code-block:: bash
 
-        salt pi1 consul.resign service/leader
+        salt rpiomega-2 consul.resign service/leader
     """
     name = name or __opts__["id"]
     lease = consul_lock.lease_of(_client(consul_url, token), key, name)
@@ -184,7 +192,7 @@ def lock(key, name=None, ttl=60, lock_delay=15, wait=0, consul_url=None, token=N
 
     .. code-block:: bash
 
-        salt pi1 consul.lock jobs/backup ttl=600
+        salt rpiomega-2 consul.lock jobs/backup ttl=600
     """
     client = _client(consul_url, token)
     name = name or __opts__["id"]
@@ -210,7 +218,7 @@ def unlock(key, session, consul_url=None, token=None):
 
     .. code-block:: bash
 
-        salt pi1 consul.unlock jobs/backup c1c4d223-91cb-3d1f-1ee8-f2af9e7b6716
+        salt rpiomega-2 consul.unlock jobs/backup SESSION
     """
     require(key=key, session=session)
     client = _client(consul_url, token)
@@ -246,7 +254,7 @@ def session_create(
 
     .. code-block:: bash
 
-        salt pi1 consul.session_create name=maintenance ttl=600s
+        salt rpiomega-2 consul.session_create name=maintenance ttl=600s
     """
     require(name=name)
     if behavior not in ("release", "delete"):
@@ -268,7 +276,7 @@ def session_renew(consul_url=None, token=None, session=None):
 
     .. code-block:: bash
 
-        salt pi1 consul.session_renew session=c1c4d223-91cb-3d1f-1ee8-f2af9e7b6716
+        salt rpiomega-2 consul.session_renew session=SESSION
     """
     require(session=session)
     _client(consul_url, token).session_renew(session)
@@ -287,7 +295,7 @@ def session_destroy(consul_url=None, token=None, session=None):
 
     .. code-block:: bash
 
-        salt pi1 consul.session_destroy session=c1c4d223-91cb-3d1f-1ee8-f2af9e7b6716
+        salt rpiomega-2 consul.session_destroy session=SESSION
     """
     require(session=session)
     _client(consul_url, token).session_destroy(session)
@@ -306,7 +314,7 @@ def session_info(consul_url=None, token=None, session=None):
 
     .. code-block:: bash
 
-        salt pi1 consul.session_info session=c1c4d223-91cb-3d1f-1ee8-f2af9e7b6716
+        salt rpiomega-2 consul.session_info session=SESSION
     """
     require(session=session)
     info = _client(consul_url, token).session_info(session)
@@ -326,7 +334,7 @@ def session_list(consul_url=None, token=None, return_list=False, stale=False):
 
     .. code-block:: bash
 
-        salt pi1 consul.session_list
+        salt rpiomega-2 consul.session_list
     """
     client = _client(consul_url, token)
     sessions = client.request("get", "/v1/session/list", read_query(stale), action="listing the sessions")[1] or []
@@ -412,7 +420,7 @@ def put(consul_url=None, token=None, key=None, value=None, flags=None, cas=None,
 
     .. code-block:: bash
 
-        salt pi1 consul.put key=web/colour value=green cas=0
+        salt rpiomega-2 consul.put key=web/colour value=green cas=0
     """
     require(key=key)
     if sum(option is not None for option in (cas, acquire, release)) > 1:
@@ -446,7 +454,7 @@ def delete(consul_url=None, token=None, key=None, recurse=False, cas=None):
 
     .. code-block:: bash
 
-        salt pi1 consul.delete key=web/colour
+        salt rpiomega-2 consul.delete key=web/colour
     """
     require(key=key)
     client = _client(consul_url, token)
@@ -461,8 +469,8 @@ def txn(ops, consul_url=None, token=None):
     """
     Apply several operations atomically.
 
-    The example is a fenced write: it succeeds only while the session and fence from ``consul.lock`` or
-    ``consul.elect`` are current.
+    The example is a fenced write: it succeeds only while the fence from ``consul.lock`` or ``consul.elect`` is
+    current. Keep the list on one line: Salt does not parse an argument with a line break.
 
     :param ops: list of ``{"verb", "key", "value", "index", "session", "flags"}``. Verbs: set, cas, lock, unlock, get,
         get-tree, check-index, check-session, check-not-exists, delete, delete-tree, delete-cas
@@ -473,8 +481,7 @@ def txn(ops, consul_url=None, token=None):
 
     .. code-block:: bash
 
-        salt pi1 consul.txn ops='[{"verb": "check-session", "key": "job", "session": "SESSION"},
-            {"verb": "check-index", "key": "job", "index": 117}, {"verb": "set", "key": "out", "value": "x"}]'
+        salt rpiomega-2 consul.txn '[{verb: check-index, key: jobs/backup, index: FENCE}, {verb: delete, key: old}]'
     """
     require(ops=ops)
     rows = []
@@ -512,7 +519,7 @@ def servers(consul_url=None, token=None):
 
     .. code-block:: bash
 
-        salt master consul.servers
+        salt rpiomega-master consul.servers
     """
     peers = consul_servers.read(_management_client(consul_url, token))
     fields = ("name", "address", "voter", "leader", "healthy")
@@ -539,7 +546,7 @@ def snapshot_save(path, stale=False, timeout=60, consul_url=None, token=None):
 
     .. code-block:: bash
 
-        salt master consul.snapshot_save path=/var/backups/consul/today.snap
+        salt rpiomega-master consul.snapshot_save path=/var/backups/consul.snap
     """
     require(path=path)
     info = snapshot.save(_management_client(consul_url, token).clone(as_seconds(timeout)), path, stale)
@@ -560,7 +567,7 @@ def snapshot_restore(path, force=False, timeout=60, consul_url=None, token=None)
 
     .. code-block:: bash
 
-        salt master consul.snapshot_restore path=/var/backups/consul/today.snap force=True
+        salt rpiomega-master consul.snapshot_restore path=/var/backups/consul.snap force=True
     """
     require(path=path)
     timeout = as_seconds(timeout)
@@ -626,7 +633,7 @@ def rotate_node_token(node, secrets=layout.SECRETS):
         return failure("bad_request", f"{__opts__['id']} has no management token: {hint}")
     if node not in site_nodes.nodes(site):
         return failure("bad_request", f"{node} is not in the site file")
-    client = _management_client()
+    client = consul_client.management(__opts__, __pillar__)
     client.wait_ready(0)  # fail before the token file changes
     try:
         secret = store.Store(secrets).rotate_consul_token(node)
@@ -653,7 +660,7 @@ def recover_peers(confirm=None, container=consul_agent.CONTAINER, timeout=60):
 
     .. code-block:: bash
 
-        salt-call --local consul.recover_peers confirm=rpiomega-2
+        salt-call --local consul.recover_peers confirm=NODE
     """
     node = __opts__["id"]
     timeout = as_seconds(timeout)

@@ -298,7 +298,7 @@ def force_new_cluster(confirm):
 
     .. code-block:: bash
 
-        salt rpiomega-2 swarm.force_new_cluster 3r2dgmckb8y29xdxrmqveo21n
+        salt NODE swarm.force_new_cluster CLUSTER_ID
     """
     spec = member_run.member_spec(salt_pillar.site(__pillar__), __opts__["id"])
     engine = _engine()

@@ -53,7 +53,7 @@ def drain(node, reason="", until="", timeout=600, stop=False, by="", test=False)
 
     .. code-block:: bash
 
-        salt rpiomega-master swarm.drain rpiomega-3 reason='new SSD' until=2026-01-02T18:00:00Z
+        salt rpiomega-master swarm.drain rpiomega-3 reason='new SSD' until=2h
     """
     details = {
         "reason": " ".join(str(reason).split()),

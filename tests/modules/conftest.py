@@ -50,7 +50,7 @@ def load_modules(tmp_path_factory, machine_grains):
 
 @pytest.fixture(scope="module")
 def configuration(consul_server):
-    return {"consul.url": consul_server.url, "consul.token": consul_server.token}
+    return {"rpiomega.consul_url": consul_server.url, "consul.token": consul_server.token}
 
 
 @pytest.fixture(scope="module")

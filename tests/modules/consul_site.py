@@ -68,7 +68,7 @@ class Agent:
 
     def configure(self, states, test=False, multiplier=1, **pillar):
         """State `consul_agent.configured`, in a loader of its own."""
-        pillar = {**self.pillar(**pillar), "consul.url": self.url}
+        pillar = {**self.pillar(**pillar), "rpiomega.consul_url": self.url}
         with states(test=test, pillar=pillar, minion_id=self.name) as loaded:
             return loaded["consul_agent.configured"](
                 str(self.config), IMAGE, str(self.site.root / "marker"), raft_multiplier=multiplier

@@ -8,6 +8,7 @@ import shutil
 from pathlib import Path
 
 import yaml
+from salt.utils.dictupdate import update
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -26,7 +27,7 @@ class Minion:
         own = {"swarm.find_data": functools.partial(self.call, "swarm.find_data")}
         files = {"cp.get_file": self._copied, "publish.publish": self._published, **own}
         module.__opts__ = {**self.options, "test": test}
-        module.__pillar__ = self.site.pillar
+        module.__pillar__ = update(self.site.secrets(self.name), self.site.pillar)
         module.__grains__ = {}
         module.__context__ = {}
         module.__salt__ = files

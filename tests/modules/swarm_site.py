@@ -26,6 +26,8 @@ from omega.swarm.nodes import labels
 from omega.swarm.record import PREFIX, SwarmStore
 
 ROOT = Path(__file__).resolve().parents[2]
+# Consul rejects it, so every test shows that our states never use the setting `consul.token`.
+OWNERS_TOKEN = "00000000-1111-2222-3333-444444444444"
 LEAST = 60.0  # minimum timeout of `until` in seconds, so that a busy machine causes no false failures
 CALL_TIMEOUT = 900.0  # seconds; above every timeout of the states that tests use
 _MAIN = "import sys; sys.path.insert(0, {utils!r}); {patch}; from salt.scripts import salt_call; salt_call()"
@@ -80,7 +82,7 @@ class Site:
         self.tokens = {name: self._token(consul, name) for name in roles}
         self.consul_url = consul.url
         for name in roles:
-            self._configure(dockerds[name], consul.url, self.tokens[name])
+            self._configure(dockerds[name], consul.url)
 
     def _token(self, consul, name: str) -> str:
         """A new token of the node. The agent asked, to which sessions belong, is the one server for all here."""
@@ -90,7 +92,7 @@ class Site:
         client.request("put", "/v1/acl/policy", data={"Name": policy, "Rules": rules})
         return client.request("put", "/v1/acl/token", data={"Policies": [{"Name": policy}]})[1]["SecretID"]
 
-    def _configure(self, daemon: Daemon, consul_url: str, token: str) -> None:
+    def _configure(self, daemon: Daemon, consul_url: str) -> None:
         base = self.root / daemon.name
         for folder in ("pillar", "states"):
             (base / folder).mkdir(parents=True, exist_ok=True)
@@ -107,13 +109,18 @@ class Site:
             "enable_gpu_grains": False,
             "log_level": "info",
             "log_level_logfile": "debug",
-            "consul.url": consul_url,
-            "consul.token": token,
+            "rpiomega.consul_url": consul_url,
+            "consul.token": OWNERS_TOKEN,
             "swarm.docker_url": daemon.base_url,
         }
         (base / "minion").write_text(yaml.safe_dump(minion))
-        (base / "pillar" / "top.sls").write_text(yaml.safe_dump({"base": {"*": ["site"]}}))
+        (base / "pillar" / "top.sls").write_text(yaml.safe_dump({"base": {"*": ["site", "secrets"]}}))
+        (base / "pillar" / "secrets.sls").write_text(yaml.safe_dump(self.secrets(daemon.name)))
         (base / "pillar" / "site.sls").write_text(yaml.safe_dump(self.pillar))
+
+    def secrets(self, name: str) -> dict:
+        """The part of a node's pillar that the ext_pillar adds."""
+        return {"rpiomega_secrets": {"consul": {"token": self.tokens[name]}}}
 
     def call(self, name: str, function: str, *args: str, patch: str = "pass", **kwargs) -> Run:
         """

@@ -192,37 +192,48 @@ def connect(url: str | None = None, token: str | None = None, timeout: float = D
     return Client(url or consul_agent.URL, token or None, timeout)
 
 
-def from_salt(
-    opts: Mapping[str, Any] | None, pillar: Mapping[str, Any] | None, url: str | None = None, token: str | None = None
-) -> Client:
-    """
-    Create a client from Salt's settings.
-
-    In order of precedence: the arguments; `consul.url`, `consul.token` and `consul.timeout` (or a mapping `consul`) in
-    the minion configuration; the same keys in the pillar; the local agent and the node's own token. If `url` names
-    another agent, that agent does not get the node's token.
-    """
-    token = token or _setting(opts, pillar, "token")
-    if not token and _is_own_agent(url):
-        token = _node_token(pillar)
-    return connect(url or _setting(opts, pillar, "url"), token, _setting(opts, pillar, "timeout") or DEFAULT_TIMEOUT)
+def from_salt(opts: Mapping[str, Any] | None, pillar: Mapping[str, Any] | None, token: str | None = None) -> Client:
+    """Create a client for the formula's own work: the node's agent, and by default the node's token."""
+    return connect(own_url(opts, pillar), token or _node_token(pillar), _timeout(opts, pillar))
 
 
-def management(
-    opts: Mapping[str, Any] | None, pillar: Mapping[str, Any] | None, url: str | None = None, token: str | None = None
-) -> Client:
+def management(opts: Mapping[str, Any] | None, pillar: Mapping[str, Any] | None) -> Client:
     """
-    Like `from_salt`, but default to the management token on the master, the only node that has it.
+    Like `from_salt`, but with the management token on the master, the only node that has it.
 
     Consul accepts the management token before the nodes' tokens are registered.
     """
-    if not token and _is_own_agent(url):
-        token = salt_pillar.management_token(pillar)
-    return from_salt(opts, pillar, url, token)
+    return from_salt(opts, pillar, salt_pillar.management_token(pillar))
 
 
-def _is_own_agent(url: str | None) -> bool:
-    return not url or _normalize_url(url) == consul_agent.URL
+def for_owner(
+    opts: Mapping[str, Any] | None, pillar: Mapping[str, Any] | None, url: str | None = None, token: str | None = None
+) -> Client:
+    """
+    Create a client for the owner's call of a `consul` function. Nothing else reads `consul.url` and `consul.token`.
+
+    In order of precedence: the arguments; those settings (or a mapping `consul`) in the minion configuration; the same
+    keys in the pillar; the node's agent and token. Another agent does not get the node's token.
+    """
+    url = url or _setting(opts, pillar, "url") or own_url(opts, pillar)
+    token = token or _setting(opts, pillar, "token")
+    if not token and is_own_agent(opts, pillar, url):
+        token = _node_token(pillar)
+    return connect(url, token, _timeout(opts, pillar))
+
+
+def own_url(opts: Mapping[str, Any] | None, pillar: Mapping[str, Any] | None) -> str:
+    """Return the URL of the node's agent: its socket, unless the setting `rpiomega.consul_url` names a test's agent."""
+    return salt_pillar.setting(opts, pillar, "rpiomega.consul_url") or consul_agent.URL
+
+
+def is_own_agent(opts: Mapping[str, Any] | None, pillar: Mapping[str, Any] | None, url: str) -> bool:
+    """Return whether `url` is that of the node's agent, which alone may get the cluster's tokens."""
+    return _normalize_url(url) == _normalize_url(own_url(opts, pillar))
+
+
+def _timeout(opts: Mapping[str, Any] | None, pillar: Mapping[str, Any] | None) -> Any:
+    return _setting(opts, pillar, "timeout") or DEFAULT_TIMEOUT
 
 
 def _setting(opts: Mapping[str, Any] | None, pillar: Mapping[str, Any] | None, name: str) -> Any:

@@ -11,6 +11,9 @@ from salt.exceptions import SaltInvocationError
 
 from omega.consul import client as consul_client
 from omega.consul.client import ConsulError
+from omega.consul.policies import PREFIX, SHARED
+
+KEY_PERMISSIONS = f"Without `consul.token`, your own keys must be below {SHARED}, or on a manager outside {PREFIX}"
 
 
 def virtual(name: str) -> str | tuple[bool, str]:
@@ -40,7 +43,8 @@ def salt_function(function: Callable[..., Any]) -> Callable[..., Any]:
         try:
             return function(*call.args, **call.kwargs)
         except ConsulError as error:
-            return failure(error.kind, str(error))
+            is_about_keys = error.kind == "denied" and {"key", "ops"} & signature.parameters.keys()
+            return failure(error.kind, f"{error}. {KEY_PERMISSIONS}" if is_about_keys else str(error))
 
     return wrapper
 

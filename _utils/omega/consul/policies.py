@@ -13,6 +13,7 @@ SWARM = PREFIX + "swarm/"
 WORKER_TOKEN = SWARM + "worker-token"
 RESTART_LOCK = PREFIX + "consul/restart"
 REPLICAS = PREFIX + "replicas/"
+SHARED = "service/"  # the usual place of elections
 NODE = "rpiomega-node-"
 # Requests without a token, such as DNS queries, may read only nodes, services, and where the apps belong.
 ANONYMOUS = "rpiomega-anonymous"
@@ -43,6 +44,9 @@ def rules(site: dict[str, Any], name: str, peer: bool = False) -> str:
     membership entry. Only managers may write the keys of the swarm and of replicated apps, and only Consul's servers
     the restart lock. Only the management token may change ACLs.
 
+    For the owner's elections and locks, every node of the site may write below SHARED, and a manager anywhere outside
+    PREFIX, whose longer rule wins. The cluster itself reads none of those keys.
+
     No node may write any service. That permission would let it overwrite any check of any node, including serfHealth,
     as a check of that service, and so invalidate that node's sessions (agent/consul/catalog_endpoint.go,
     vetRegisterWithACL; reproduced on 1.8.7 and 1.13.9).
@@ -64,13 +68,15 @@ def rules(site: dict[str, Any], name: str, peer: bool = False) -> str:
         f'key "{SWARM}nodes/{name}" {{ policy = "write" }}',
     ]
     roles = site_nodes.roles(site, name)
-    if not roles:
+    if roles:
+        lines.append(f'key_prefix "{SHARED}" {{ policy = "write" }}')
+    else:
         lines.append(f'key "{WORKER_TOKEN}" {{ policy = "deny" }}')
     manager = "manager" in roles
     is_candidate = manager or "master" in roles  # spares a search of all nodes for each worker
     server = peer or (is_candidate and name in site_nodes.consul_servers(site))
     if manager:
-        lines += [f'key_prefix "{prefix}" {{ policy = "write" }}' for prefix in (SWARM, REPLICAS)]
+        lines += [f'key_prefix "{prefix}" {{ policy = "write" }}' for prefix in ("", SWARM, REPLICAS)]
     if server:
         lines.append(f'key "{RESTART_LOCK}" {{ policy = "write" }}')
     if manager or server:

@@ -28,7 +28,7 @@ def master(node, consul_server, load_modules):
     names = {"settings": "etc", "state": "var", "run": "run"}
     folders = {f"backup.{key}_dir": str(node.root / name) for key, name in names.items()}
     more = {"backup.restic": node.repository.program, "backup.consul_token_file": str(token)}
-    return load_modules(**folders, **more, **{"consul.url": consul_server.url})
+    return load_modules(**folders, **more, **{"rpiomega.consul_url": consul_server.url})
 
 
 def prove(node):

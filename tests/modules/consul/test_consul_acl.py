@@ -21,7 +21,7 @@ def client(consul_server):
 @pytest.fixture
 def modules(consul_server, load_modules):
     """The execution modules, with the management token."""
-    return load_modules(**{"consul.url": consul_server.url, "consul.token": consul_server.token})
+    return load_modules(**{"rpiomega.consul_url": consul_server.url, "consul.token": consul_server.token})
 
 
 @pytest.fixture
@@ -172,6 +172,7 @@ REFUSED = {
     "DELETE of the lock": lambda c: c.delete(LOCK),
     "DELETE of everything": lambda c: c.delete("rpiomega/", recurse=True),
     "lock in a transaction": lambda c: c.txn([{"verb": "set", "key": LOCK, "value": b"stray"}]),
+    "a key of the owner outside service/": lambda c: c.put("web/colour", b"red"),
     "the record": lambda c: c.put("rpiomega/swarm/record", b"{}"),
     "the worker token": lambda c: c.put("rpiomega/swarm/worker-token", b"{}"),
     "a replicated app": lambda c: c.put("rpiomega/replicas/shop", b"{}"),
@@ -317,7 +318,7 @@ def answer_of(function, *args):
 def test_the_master_registers_all_nodes_and_revokes_the_bootstrap_permission(consul_server, states, tmp_path):
     site = {"cluster": f"c{uuid.uuid4().hex[:8]}", "nodes": {"a1": {"address": "127.0.0.1", "roles": ["master"]}}}
     secrets = {"management_token": consul_server.token, "node_tokens": {"a1": secret()}}
-    pillar = {"rpiomega": site, "rpiomega_secrets": secrets, "consul.url": consul_server.url}
+    pillar = {"rpiomega": site, "rpiomega_secrets": secrets, "rpiomega.consul_url": consul_server.url}
     marker, starter = tmp_path / "marker", tmp_path / "bootstrap.json"
     starter.write_text("{}")
 
@@ -345,7 +346,8 @@ def test_a_node_is_ready_only_when_its_token_has_the_policy_of_its_role(cluster,
         site["nodes"][worker]["roles"] = ["manager"]
     else:
         consul_tokens.ensure_all(client, {**site, "nodes": {name: site["nodes"][name] for name in others}}, secrets)
-    pillar = {"rpiomega": site, "consul": {"url": consul_server.url, "token": secrets[worker]}}
+    pillar = {"rpiomega": site, "rpiomega_secrets": {"consul": {"token": secrets[worker]}}}
+    pillar |= {"rpiomega.consul_url": consul_server.url, "consul": {"url": "http://127.0.0.1:1", "token": secret()}}
     with states(pillar=pillar, minion_id=worker) as loaded:
         assert loaded["consul_agent.ready"]("consul", 0)["result"] is False
         consul_tokens.ensure_all(client, site, secrets)

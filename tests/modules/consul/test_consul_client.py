@@ -318,7 +318,7 @@ def test_settings_arguments_before_configuration_before_pillar():
     both = {**secrets, "consul": {"url": "http://pillar:1", "token": "pillar"}}
 
     def seen(opts, pillar, **arguments):
-        client = consul_client.from_salt(opts, pillar, **arguments)
+        client = consul_client.for_owner(opts, pillar, **arguments)
         return client.url, client.api.token
 
     assert seen({}, {}) == (consul_agent.URL, None)
@@ -328,15 +328,30 @@ def test_settings_arguments_before_configuration_before_pillar():
     assert seen({"consul": {"url": "http://conf:2"}}, both, url="http://arg:3") == ("http://arg:3", "pillar")
 
 
-@pytest.mark.parametrize("create", [consul_client.from_salt, consul_client.management])
-def test_another_agent_gets_no_token_of_the_cluster(create):
-    pillar = {"rpiomega_secrets": {"consul": {"token": "own"}, "management_token": "all"}}
+SECRETS = {"rpiomega_secrets": {"consul": {"token": "own"}, "management_token": "all"}}
+
+
+@pytest.mark.parametrize(
+    "owners",
+    [{"consul.token": "x", "consul.url": "http://other:1"}, {"consul": {"token": "x", "url": "http://other:1"}}],
+)
+def test_the_owners_settings_never_reach_our_own_clients(owners):
+    for opts, pillar in ((owners, SECRETS), ({}, SECRETS | owners)):
+        clients = [consul_client.from_salt(opts, pillar), consul_client.management(opts, pillar)]
+        assert [(each.url, each.api.token) for each in clients] == [
+            (consul_agent.URL, "own"),
+            (consul_agent.URL, "all"),
+        ]
+    assert consul_client.management(owners, {}).api.token is None
+
+
+def test_another_agent_gets_no_token_of_the_cluster():
     for url in ("http://192.0.2.1:8500", "http://127.0.0.1:8080", "unix:///tmp/other.sock"):
-        assert create({}, pillar, url).api.token is None
+        assert consul_client.for_owner({}, SECRETS, url).api.token is None
+        assert consul_client.for_owner({"consul.url": url}, SECRETS).api.token is None
     for url in ("http://127.0.0.1:8500", "http://localhost:8500/", "localhost", "[::1]:8500", consul_agent.URL):
-        client = create({}, pillar, url)
-        assert client.url == consul_agent.URL
-        assert client.api.token
+        client = consul_client.for_owner({}, SECRETS, url)
+        assert (client.url, client.api.token) == (consul_agent.URL, "own")
 
 
 def run_python(code, *path):

@@ -43,7 +43,7 @@ def broken():
 
 def test_waiting_for_a_crash_looping_agent_reports_its_last_error(broken, states):
     secrets = {"management_token": "m-secret", "node_tokens": {"pi1": "n-secret"}}
-    pillar = {"rpiomega": SITE, "rpiomega_secrets": secrets, "consul.url": NOBODY}
+    pillar = {"rpiomega": SITE, "rpiomega_secrets": secrets, "rpiomega.consul_url": NOBODY}
     with states(pillar=pillar, minion_id="pi1") as loaded:
         waits = [
             loaded["consul_agent.ready"](broken, 1),

@@ -70,7 +70,7 @@ def own_server():
 def test_a_frozen_agent_blocks_no_call_and_the_holder_stops_in_time(own_server, load_modules):
     """F14: every call returns within its timeout, and the holder stops before Consul can reassign the lock."""
     client = own_server.client()
-    salt = load_modules(**{"consul.url": own_server.url, "consul.token": own_server.token})
+    salt = load_modules(**{"rpiomega.consul_url": own_server.url, "consul.token": own_server.token})
     assert salt["consul.servers"]()["res"]
     with consul_lock.hold(client, "test/lock", "pi1", ttl=TTL, renew=2, wait=10) as lock:
         lock.verify()

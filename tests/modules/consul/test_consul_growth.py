@@ -132,7 +132,7 @@ def survivor(request, load_modules, tmp_path, monkeypatch):
     server_data(tmp_path, request.param)
     monkeypatch.setattr(recover, "POLL_INTERVAL", 0)
     with ConsulServer(servers=3).leaderless() as server:
-        modules = load_modules(**{"consul.url": server.url})
+        modules = load_modules(**{"rpiomega.consul_url": server.url})
         yield functools.partial(modules["consul.recover_peers"], confirm="pi1")
 
 

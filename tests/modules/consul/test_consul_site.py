@@ -350,7 +350,7 @@ def test_token_rotation_revokes_the_old_token_and_the_node_uses_the_new_one(site
     """F16 beside it: what the old token asks for is a permission problem, and no fallback to none."""
     agent = site["pi4"]
     old = agent.secrets()["consul"]["token"]
-    own = {"consul.url": site["pi1"].url}
+    own = {"rpiomega.consul_url": site["pi1"].url}
     salt = load_modules(pillar=site["pi1"].pillar(), **own)
     unknown = salt["consul.rotate_node_token"]("pi9", secrets=str(site.root / "secrets"))
     assert unknown["res"] is False

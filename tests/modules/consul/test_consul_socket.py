@@ -41,7 +41,7 @@ consul_agent.own_token = lambda *path: token
 # Each program fails unless the agent accepts its token.
 CLIENTS = {
     "Salt": "client.from_salt({}, pillar).put('key', 'value')",
-    "another formula": "client.from_salt({}, pillar, 'http://127.0.0.1:8500').put('key', 'value')",
+    "another formula": "client.for_owner({}, pillar, 'http://127.0.0.1:8500').put('key', 'value')",
     "steps": "from rpiomega.node import api, board; assert api.consul(board.Board(), '/v1/acl/token/self')[0]",
     "replication": "from omega.replication import records; records.read('shop')",
     "health": "from omega.monitoring import consul_health; assert not consul_health.token_problem(token)",

@@ -198,7 +198,7 @@ def test_a_consul_error_is_not_retried_like_an_engine_error():
 # -- test mode before the prerequisites exist -----------------------------------------------------------------
 
 NO_DOCKER = {"swarm.docker_url": "unix:///no/docker.sock"}
-NO_CONSUL = {"consul.url": "http://127.0.0.1:1"}
+NO_CONSUL = {"rpiomega.consul_url": "http://127.0.0.1:1"}
 COMPOSE = {"compose": {"version": "3.8", "services": {"app": {"image": "x"}}}}
 
 

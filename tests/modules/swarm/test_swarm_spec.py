@@ -148,7 +148,7 @@ def test_no_token_and_no_ca_is_rotated_without_a_consul_to_publish_it(site, swar
     kv, written = consul.client(), site.dockerds["pi1"].writes()
     server = ConsulServer("alone", servers=2)
     with server.leaderless():
-        alone = Minion(site, "pi1", **{**swarm["pi1"].changed, "consul.url": server.url})
+        alone = Minion(site, "pi1", **{**swarm["pi1"].changed, "rpiomega.consul_url": server.url})
         for call in (("swarm.rotate_tokens", "worker"), ("swarm.rotate_ca",)):
             with pytest.raises(CommandExecutionError, match="pi1: .*leader"):
                 alone.call(*call)
