@@ -164,6 +164,7 @@ LONG_FILES = {
         "_utils/omega/swarm/stack/route_networks.py",
         "tests/lab/intruder.py",
     ],
+    "lab/test_kitchen_suites.py": [".kitchen.yml", "tests/kitchen", "_pillar/rpiomega.py"],
     "lab/test_lessons.py": ["docs/learn", "tests/lab/transcript.py"],
     "lab/test_lost_master.py": [*_MASTER_REPLACEMENT, "bootstrap/*/backup/archive/*"],
     "lab/test_maintenance.py": ["salt/clean", "*/clean.sls", "_utils/omega/services", "bootstrap/*/reset.py"],
