@@ -1,24 +1,22 @@
-"""The suites of .kitchen.yml without Ruby: Salt renders what kitchen-salt would lay out in the container."""
+"""The suites of .kitchen.yml without Ruby: Salt reads what kitchen-salt would lay out in the container.
 
-import json
+tests/lab/test_kitchen_suites.py applies all their states.
+"""
+
 import os
 import pathlib
 import re
-import shutil
 import subprocess
 import sys
 
 import commands
 import pytest
-import yaml
 
 from rpiomega.site import load
+from tests.kitchen.layout import KITCHEN, SUITES, lay_out
 
 ROOT = pathlib.Path(__file__).resolve().parents[3]
 SALT_CALL = pathlib.Path(sys.executable).parent / "salt-call"
-KITCHEN = yaml.safe_load((ROOT / ".kitchen.yml").read_text())
-SUITES = {suite["name"]: suite for suite in KITCHEN["suites"]}
-CONTAINER = "/tmp/kitchen"
 # These are off in the suites' sites.
 SITE_OPTIONS = (
     "admins",
@@ -35,46 +33,33 @@ SITE_OPTIONS = (
 NOT_IN_A_CONTAINER = ("minion", "watchdog")
 
 
-def lay_out(suite, root):
-    """Do what kitchen-salt's salt_solo does with `is_file_root` (its docs, provisioner_options); return the options."""
-    options = {**KITCHEN["provisioner"], **suite["provisioner"]}
-    for name in ("salt", "pillar", "_modules", "_states", "_utils", "_pillar"):
-        # Links are followed, as by its copy.
-        shutil.copytree(ROOT / name, root / "srv/salt" / name, ignore=shutil.ignore_patterns("__pycache__"))
-    top = root / options["salt_state_top"].lstrip("/")
-    top.parent.mkdir(parents=True, exist_ok=True)
-    top.write_text(yaml.safe_dump(options["state_top"]))
-    (root / "srv/pillar").mkdir()
-    for name, content in options["pillars"].items():
-        (root / "srv/pillar" / name).write_text(yaml.safe_dump(content))
-    for name, source in options["pillars_from_files"].items():
-        shutil.copy(ROOT / source, root / "srv/pillar" / name)
-    extra = json.dumps(options["salt_minion_extra_config"]).replace(CONTAINER, str(root))
-    extra = json.loads(extra.replace("/etc/rpiomega/secrets", f"{root}/secrets"))
-    minion = {"file_client": "local", "id": options["salt_minion_id"], "root_dir": f"{root}/root"}
-    minion["file_roots"] = {"base": [f"{root}/srv/salt"]}
-    minion["pillar_roots"] = {"base": [f"{root}/srv/pillar"]}
-    (root / "etc/minion.d").mkdir(parents=True)
-    (root / "etc/minion").write_text(yaml.safe_dump(minion))
-    (root / "etc/minion.d/99-minion.conf").write_text(yaml.safe_dump(extra))
-    return options
+def lay_out_here(name, root):
+    return lay_out(name, root, {"/tmp/kitchen": str(root), "/etc/rpiomega/secrets": f"{root}/secrets"})
 
 
 def call(root, *arguments):
-    command = [SALT_CALL, "--local", "-c", root / "etc", "--out=json", "--log-level=quiet", *arguments]
+    command = [SALT_CALL, "--local", "-c", root / "etc/salt", "--out=json", "--log-level=quiet", *arguments]
     done = subprocess.run(command, cwd=root, capture_output=True, text=True, check=False, timeout=commands.TIMEOUT)
     return commands.parsed(done)["local"]
 
 
 def test_the_container_has_our_states_and_its_secrets(tmp_path):
-    lay_out(SUITES["single"], tmp_path)
+    lay_out_here("single", tmp_path)
     assert "swarm.member" in call(tmp_path, "sys.list_state_functions", "swarm")
     assert "token" in call(tmp_path, "pillar.raw", "rpiomega_secrets")["consul"]
 
 
+def test_the_container_can_install_the_library(tmp_path):
+    lay_out_here("single", tmp_path)
+    pillar = f"pillar={{rpiomega: {{consul: {{programs: {tmp_path}/programs}}}}}}"
+    (result,) = call(tmp_path, "state.apply", "rpiomega.library", pillar).values()
+    assert result["result"], result["comment"]
+    assert (tmp_path / "programs/omega/run.py").exists()
+
+
 @pytest.mark.parametrize("name", ["single", "master", "manager", "worker"])
 def test_a_suite_renders_its_states_and_no_others(name, tmp_path):
-    options = lay_out(SUITES[name], tmp_path)
+    options = lay_out_here(name, tmp_path)
     low = call(tmp_path, "state.show_lowstate")
     assert all(isinstance(chunk, dict) for chunk in low), low
     own = [chunk for chunk in low if chunk["__sls__"] != "rpiomega.library"]  # any state may include it
