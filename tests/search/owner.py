@@ -31,7 +31,7 @@ from rpiomega.actions.build import Builds
 from rpiomega.actions.deploy import deployed_files, lifecycle, listing, records, run, stored_sources
 from rpiomega.actions.deploy.app import AppDeployment, DeployRequest
 from rpiomega.actions.deploy.consent import PermissionRequest
-from rpiomega.actions.importing import fetch
+from rpiomega.actions.importing import comparison, fetch
 from rpiomega.actions.importing import run as importing
 from rpiomega.actions.importing.candidate import OldHost
 from rpiomega.actions.importing.examine import ImportRequest
@@ -319,7 +319,8 @@ def _import(cluster, command, options, listed):
         patch.setattr(run, "prepare", prepare)
         patch.setattr(ProxyImport, "settle", lambda _, candidates, *__: (candidates, []))
         patch.setattr(listing, "remember", lambda _, project: listed.update({project.name: None}))
-        patch.setattr(sources, "keep_secrets_out_of_git", lambda *_: None)
+        patch.setattr(sources, "ignore_in_git", lambda *_: None)
+        patch.setattr(comparison, "compare", lambda *_: [])  # neither side is real
         request = ImportRequest(host, (app,), options.node, tuple(options.allow), timeout=TIMEOUT)
         importing.import_projects(session, request)
 

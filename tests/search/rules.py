@@ -22,7 +22,7 @@ def cuts(*steps):
 
 
 which_app = weighted({0: 8, 1: 1, 2: 1})
-first_use = weighted({"own": 7, "library": 1, "shared": 1, "ro": 1, "": 1})
+first_use = weighted({"own": 7, "library": 3, "shared": 1, "ro": 1, "": 1})
 second_use = weighted({"": 6, "own": 5, "library": 1, "shared": 1, "ro": 1})
 any_use = weighted({"own": 3, "shared": 1, "ro": 1, "": 1})
 grants = weighted({(): 4, ("socket",): 1, ("public",): 2, ("socket", "public"): 1})
