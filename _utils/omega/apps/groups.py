@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from omega.apps import ownership
 from omega.apps.version import AppVersion
 from omega.core import layout
+from omega.core.path_index import PathIndex
 from omega.core.service_data import DISPOSABLE, NETWORK_FILE_SYSTEMS, within
 
 _ON_EVERY_NODE = {"bridge", "host", "none"}  # Docker's own networks
@@ -30,12 +31,22 @@ def docker_tie(first: AppVersion, second: AppVersion) -> str:
 
 def partition(versions: Iterable[AppVersion]) -> list[list[AppVersion]]:
     """Return the groups of some apps. In each, an app follows those whose networks, volumes or containers it uses."""
-    groups: list[list[AppVersion]] = []
-    for version in versions:
-        tied = [group for group in groups if any(tie(version, member) for member in group)]
-        groups = [group for group in groups if group not in tied]
-        groups.append([*(member for group in tied for member in group), version])
-    return [_in_start_order(group) for group in groups]
+    apps = list(versions)
+    index = PathIndex[int]()
+    for number, version in enumerate(apps):
+        for key in (*_shared_names(version), *_written(version), *_container_keys(version)):
+            index.add(key, number)
+
+    members = {number: [number] for number in range(len(apps))}  # those of one group share a list
+    for number, version in enumerate(apps):
+        for key in (*_shared_names(version), *version.paths(), *_joined_keys(version)):
+            for other in index.overlapping(key):
+                if members[other] is not members[number] and tie(version, apps[other]):
+                    smaller, larger = sorted((members[number], members[other]), key=len)
+                    larger += smaller
+                    members.update(dict.fromkeys(smaller, larger))
+    distinct = {group[0]: group for group in members.values()}
+    return [_in_start_order([apps[number] for number in group]) for group in sorted(distinct.values(), key=max)]
 
 
 def group_of(app: str, versions: Iterable[AppVersion]) -> list[AppVersion]:
@@ -72,20 +83,45 @@ def _shares(version: AppVersion) -> set[str]:
     return {volume["name"] for volume in volumes if volume.get("driver_opts", {}).get("type") in NETWORK_FILE_SYSTEMS}
 
 
-def _joined_containers(version: AppVersion, owner: AppVersion) -> set[str]:
-    """Return the containers of `owner` whose namespaces or volumes `version` uses."""
+def _shared_names(version: AppVersion) -> set[str]:
+    """Return the keys of the networks and volumes through which an app may be tied to another."""
+    volumes = version.names("volumes") - _shares(version)
+    return {*(f"networks:{name}" for name in _networks(version)), *(f"volumes:{name}" for name in volumes)}
+
+
+def _container_keys(version: AppVersion) -> set[str]:
+    """Return the keys for `has_container`: the names of an app's containers, without their numbers."""
+    names = {f"{version.project}-{name}" for name in version.services}
+    names |= {service["container_name"] for service in version.services.values() if "container_name" in service}
+    return {f"container:{name}" for name in names}
+
+
+def _joined_keys(version: AppVersion) -> set[str]:
+    """Return the `_container_keys` that the containers which an app joins may have."""
+    return {f"container:{key}" for name in _joined(version) for key in (name, name.rpartition("-")[0])}
+
+
+def _joined(version: AppVersion) -> set[str]:
+    """Return the containers whose namespaces or volumes an app uses."""
     references = []
     for service in version.services.values():
         references += [service.get(key, "") for key in ("network_mode", "pid", "ipc")]
         references += service.get("volumes_from", [])
-    names = {reference.split(":")[1] for reference in references if reference.startswith("container:")}
-    return {name for name in names if has_container(owner, name)}
+    return {reference.split(":")[1] for reference in references if reference.startswith("container:")}
+
+
+def _joined_containers(version: AppVersion, owner: AppVersion) -> set[str]:
+    return {name for name in _joined(version) if has_container(owner, name)}
+
+
+def _written(version: AppVersion) -> list[str]:
+    return [claim.path for claim in ownership.claims_of(version) if claim.use != DISPOSABLE]
 
 
 def _written_path(version: AppVersion, writer: AppVersion) -> str:
     """Return a phrase for a path to which `writer` writes, and which `version` mounts, or a part of it; or ""."""
     on_shares = {*version.shares, *writer.shares}
-    written = [claim.path for claim in ownership.claims_of(writer) if claim.use != DISPOSABLE]
+    written = _written(writer)
     for path in version.paths():
         for other in written:
             outer, inner = sorted((path, other), key=len)
@@ -103,10 +139,19 @@ def _needs(version: AppVersion, other: AppVersion) -> bool:
 
 
 def _in_start_order(group: list[AppVersion]) -> list[AppVersion]:
-    waiting = sorted(group, key=lambda member: member.name)
+    waiting = {member.name: member for member in sorted(group, key=lambda member: member.name)}
+    providers = PathIndex[AppVersion]()
+    for member in group:
+        for key in (*_container_keys(member), *defined(member, "networks"), *defined(member, "volumes")):
+            providers.add(key, member)
+    needs = {}
+    for name, member in waiting.items():
+        keys = (*_joined_keys(member), *member.external("networks"), *member.external("volumes"))
+        others = [other for key in keys for other in providers.overlapping(key) if other is not member]
+        needs[name] = {other.name for other in others if _needs(member, other)}
+
     ordered = []
     while waiting:
-        ready = [item for item in waiting if not any(_needs(item, other) for other in waiting if other is not item)]
-        ordered.append((ready or waiting)[0])  # apps that need each other have no right order
-        waiting.remove(ordered[-1])
+        ready = (name for name in waiting if waiting.keys().isdisjoint(needs[name]))
+        ordered.append(waiting.pop(next(ready, None) or min(waiting)))  # apps that need each other have no right order
     return ordered

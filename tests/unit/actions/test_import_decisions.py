@@ -1,6 +1,8 @@
 """What `import` decides from a project's files and containers. The old host is a directory of this machine."""
 
+import cProfile
 import os
+import pstats
 import subprocess
 from dataclasses import replace
 from types import SimpleNamespace
@@ -8,8 +10,10 @@ from types import SimpleNamespace
 import pytest
 import yaml
 
+from omega.apps import exposure
 from omega.apps.node.importing import originals, settings, survey
 from omega.apps.node.importing.survey import Container, HostFile, Image, Mount, Original, PathFacts, Survey
+from omega.apps.records.record_store import AppRecord
 from omega.core import rpc
 from omega.core.errors import Refused
 from omega.plans.importing import Transfer
@@ -17,7 +21,8 @@ from rpiomega.actions.importing import comparison, data, fetch, findings, overri
 from rpiomega.actions.importing.candidate import Candidate, OldHost
 from rpiomega.actions.importing.data import COPIED, EXTERNAL, FOUND, HOST_PATH, IN_FOLDER, STAYS, DataPath
 from rpiomega.actions.importing.destination import Destination, without_nested
-from rpiomega.actions.importing.examine import Examination, _pins_of
+from rpiomega.actions.importing.examine import Examination, ImportRequest, _pins_of
+from rpiomega.actions.importing.proxy import ProxyImport
 from rpiomega.apps import sources as site_sources
 from rpiomega.apps.app import convert
 from rpiomega.apps.compose import Project
@@ -375,3 +380,46 @@ def test_data_that_does_not_fit_is_refused():
 def test_a_directory_with_a_written_part_is_copied_again_after_the_stop():
     code = Transfer("/old", "/app", ".", may_change=False)
     assert without_nested([Transfer("/old/db", "/app/db", "./db"), code]) == [replace(code, may_change=True)]
+
+
+def work_for(count, tmp_path, monkeypatch, network):
+    """Return how many functions the examination of some projects calls, without Compose and their deployment."""
+
+    def fetch_project(mirror, original):
+        project = project_of(web={"volumes": [{"type": "bind", "source": f"/srv/{original.name}", "target": "/a"}]})
+        project.model.update(name=original.name, configs={}, secrets={})
+        project.model["networks"]["default"] = {"name": network or original.name, "external": True}
+        return fetch.ProjectFiles(original, mirror), replace(project, files=[tmp_path / "compose.yaml"])
+
+    def answer(_node, function, *arguments):
+        if function is survey.describe:
+            return {path: PathFacts(path, "directory", free=10**12) for path in arguments[0]}
+        return {"read": Survey([]), "for_departure": SimpleNamespace(trees=[]), "read_all": []}[function.__name__]
+
+    def preview(_, candidate):
+        candidate.record = AppRecord.__new__(AppRecord)
+        vars(candidate.record).update(version=convert(candidate.project).version, permissions={})
+
+    monkeypatch.setattr(fetch, "fetch_project", fetch_project)
+    monkeypatch.setattr(findings, "add", lambda *_: None)
+    monkeypatch.setattr(exposure, "widened", lambda *_: ())
+    monkeypatch.setattr(ProxyImport, "settle", lambda _, candidates, *__: (candidates, []))
+    monkeypatch.setattr(Examination, "_write", lambda *_: None)
+    monkeypatch.setattr(Examination, "_preview_deployment", preview)
+    projects = []
+    for name in (f"app{number}" for number in range(count)):
+        mounts = [Mount("/a", True, f"/srv/{name}")]
+        projects.append(Original(name, f"/{name}", [], [], [container(name, mounts=mounts)]))
+    cluster = SimpleNamespace(query=answer, call=answer, read_records=dict, session=SimpleNamespace(require_swarm=int))
+    cluster.placement = SimpleNamespace(holder=str, apps=[])
+    host = OldHost("old", Survey(projects), is_node=False)
+    with cProfile.Profile() as profile:
+        groups = Examination(cluster, host, ImportRequest("old", node="pi1"), tmp_path).find_groups()
+    assert [item.node for group in groups for item in group] == ["pi1"] * count
+    assert len(groups) == (1 if network else count)
+    return pstats.Stats(profile).total_calls
+
+
+@pytest.mark.parametrize("network", ["", "proxy"])
+def test_the_work_grows_in_step_with_the_number_of_projects(tmp_path, monkeypatch, network):
+    assert work_for(300, tmp_path, monkeypatch, network) < 6 * work_for(60, tmp_path, monkeypatch, network)

@@ -18,6 +18,7 @@ from omega.apps.trees import Tree, covered, outermost
 from omega.apps.version import AppVersion
 from omega.core import layout, units
 from omega.core.errors import Refused
+from omega.core.path_index import PathIndex
 from omega.core.service_data import within
 from omega.plans.cluster import Cluster
 from omega.plans.importing import Newcomer, Transfer
@@ -35,11 +36,13 @@ class Destination:
         self._host = host
         self._node = node
         self._group = [candidate for candidate in group if not candidate.is_resumed]
+        self._data = [item for candidate in self._group for item in candidate.data]
+        self._written = {item.origin for item in self._data if item.is_writable}
         self._is_in_place = host.is_node and host.name == node
         self._survey = host.survey if self._is_in_place else cluster.query(node, survey.read, [])
         paths = [naming.folder_of(candidate.name) for candidate in self._group]
         if not self._is_in_place:
-            paths += [DOCKER_VOLUMES, *(_path_of(item) for item in self._data() if item.place == HOST_PATH)]
+            paths += [DOCKER_VOLUMES, *(_path_of(item) for item in self._data if item.place == HOST_PATH)]
         self._paths = cluster.query(node, survey.describe, paths, False)
         self._former: list[Tree] = []  # what an interrupted import has installed
         names = [candidate.name for candidate in self._group]
@@ -47,11 +50,8 @@ class Destination:
             self._former += cluster.query(node, proposals.for_departure, name, names).trees
         self._copied: list[str] = []  # the host paths and volumes that an earlier `newcomer` brings
         self._problems: list[str] = []
-        for item in self._data():
+        for item in self._data:
             item.fate = self._choose_fate(item)
-
-    def _data(self) -> list[DataPath]:
-        return [item for candidate in self._group for item in candidate.data]
 
     def _choose_fate(self, item: DataPath) -> str:
         if item.place == IN_FOLDER:
@@ -76,7 +76,7 @@ class Destination:
         """Return whether the node's own path can take the place of the original's."""
         if item.facts.share and item.facts.share == there.share:
             return True
-        is_written = any(other.is_writable and other.origin == item.origin for other in self._data())
+        is_written = item.origin in self._written
         is_in_use = any(candidate.original.is_active for candidate in self._group)
         if not (is_written and is_in_use) and self._was_brought_by_an_import(item):
             return True
@@ -164,11 +164,12 @@ class Destination:
     def _space_problems(self) -> Iterator[str]:
         needed = Counter[str]()
         free = {}
-        counted: list[str] = []
+        counted = PathIndex[str]()
         for candidate in self._group:
             for item in sorted(candidate.data, key=lambda item: item.origin):
-                if item.fate == COPIED and not any(within(item.origin, outer) for outer in counted):
-                    counted.append(item.origin)
+                is_counted = any(within(item.origin, outer) for outer in counted.overlapping(item.origin))
+                if item.fate == COPIED and not is_counted:
+                    counted.add(item.origin, item.origin)
                     places = {
                         IN_FOLDER: naming.folder_of(candidate.name),
                         HOST_PATH: _path_of(item),
@@ -221,7 +222,7 @@ class Destination:
             place = self._cluster.call(self._node, arrival.create_volume, item.volume)
         else:
             place = self._paths[_path_of(item)].real
-            copied = [other for other in self._data() if other.place == HOST_PATH and other.fate == COPIED]
+            copied = [other for other in self._data if other.place == HOST_PATH and other.fate == COPIED]
             if place not in outermost(self._paths[_path_of(other)].real for other in copied):
                 return ""
         if place in self._copied:

@@ -14,11 +14,12 @@ from omega.apps.node import control
 from omega.apps.node.checkpoints import libraries
 from omega.apps.node.images import images
 from omega.apps.node.importing import originals, survey
-from omega.apps.node.importing.survey import Container, Original
+from omega.apps.node.importing.survey import Container, Original, Survey
 from omega.apps.permissions import Footprint
 from omega.apps.version import AppVersion
 from omega.core import image_names
 from omega.core.errors import Failure
+from omega.core.path_index import PathIndex
 from omega.core.service_data import is_system_path, within
 from omega.plans.facts import manager_logins
 from omega.plans.importing import AGAIN
@@ -89,6 +90,7 @@ class Examination:
         self._site_folder = scratch.resolve() / "site"
         self._mirror = fetch.Mirror(cluster, host.name, scratch.resolve() / "host")
         self._deployed = cluster.read_records()
+        self._users = _index_by_data(host.survey)
         self._load = Counter(map(cluster.placement.holder, cluster.placement.apps))  # apps on each node
         self.is_in_place = host.is_node and request.node in ("", host.name)
         self.proxy_lines: list[str] = []  # after `find_groups`: what becomes of the owner's proxy
@@ -96,7 +98,7 @@ class Examination:
     def find_groups(self) -> list[Group]:
         """Return the projects to import, in the order of their import. Those of a group change over together."""
         pending = [original for original in self.host.survey.projects if not self.is_imported(original)]
-        wanted = self.request.projects or [item.name for item in pending if _is_in_use(item)]
+        wanted = set(self.request.projects) or {item.name for item in pending if _is_in_use(item)}
         # Elsewhere, a project that was not named comes along with those that need it.
         relevant = [item for item in pending if item.name in wanted or _is_in_use(item)]
         candidates = [self._read(original) for original in relevant]
@@ -144,7 +146,8 @@ class Examination:
 
     def _read_others(self, relevant: Collection[Original]) -> list[Candidate]:
         """Return the projects of earlier imports, and a stopped proxy: its logins may be those of the candidates."""
-        others = [Candidate(original) for original in self.host.survey.projects if original not in relevant]
+        names = {original.name for original in relevant}
+        others = [Candidate(original) for original in self.host.survey.projects if original.name not in names]
         others = [other for other in others if other.is_proxy or self.is_imported(other.original)]
         for other in others:
             with _noting_problems(other):
@@ -171,7 +174,7 @@ class Examination:
             if item.origin:
                 facts = self.cluster.call(self.host.name, survey.describe, [item.origin], may_be_copied)
                 item.facts = facts[item.origin]
-        foreign = [mount for container in self._containers_except([original.name]) for mount in container.mounts]
+        foreign = [mount for container in self._other_users(candidate, {original.name}) for mount in container.mounts]
         data.choose_places(candidate.data, original, project, foreign, self.is_in_place)
 
     def _with_content(self, paths: Collection[str]) -> list[str]:
@@ -179,9 +182,11 @@ class Examination:
         found = self.cluster.query(self.host.name, survey.with_content, absolute) if absolute else []
         return [path for path in absolute if path in found]
 
-    def _containers_except(self, projects: Collection[str]) -> list[Container]:
-        others = [item for item in self.host.survey.projects if item.name not in projects]
-        return [*self.host.survey.loose, *(container for item in others for container in item.containers)]
+    def _other_users(self, candidate: Candidate, without: Collection[str]) -> list[Container]:
+        """Return the containers that mount a part of a candidate's data, `without` those of some projects."""
+        keys = [key for item in candidate.data for key in (item.origin, item.volume) if key]
+        users = [user for key in keys for user in self._users.overlapping(key)]
+        return list({container.name: container for project, container in users if project not in without}.values())
 
     def _write(self, candidate: Candidate) -> None:
         """Put a project into the private site folder, and read it from there."""
@@ -249,9 +254,9 @@ class Examination:
                 with _noting_problems(candidate):
                     self._preview_deployment(candidate)
         if len(group) > 1:
-            for candidate in group:
-                others = ", ".join(other.name for other in group if other is not candidate)
-                candidate.notes.append(f"it changes over together with {others}")
+            group[0].notes.append(f"it changes over together with {', '.join(other.name for other in group[1:])}")
+            for candidate in group[1:]:
+                candidate.notes.append(f"it changes over together with {group[0].name}")
 
     def _preview_deployment(self, candidate: Candidate) -> None:
         session = self.cluster.session
@@ -286,13 +291,14 @@ class Examination:
 
     def _add_shared_findings(self, candidates: Sequence[Candidate]) -> None:
         """Add what the dry runs cannot know, because they see only the apps that are deployed."""
-        footprints = [Footprint.of(candidate.name, candidate.record) for candidate in candidates]
-        left_behind = [item for item in self._containers_except([item.name for item in candidates]) if item.is_active]
+        footprints = {candidate.name: Footprint.of(candidate.name, candidate.record) for candidate in candidates}
+        neighbours = _neighbours(footprints.values())
         for candidate in candidates:
             assert candidate.record
-            others = [footprint for footprint in footprints if footprint.name != candidate.name]
+            others = [footprints[name] for name in sorted(neighbours[candidate.name])]
             shared = permissions.compare(candidate.name, None, candidate.record, others).wanted
             candidate.permissions = candidate.record.permissions | shared | candidate.permissions
+            left_behind = [container for container in self._other_users(candidate, footprints) if container.is_active]
             candidate.notes += data.other_users(candidate.data, left_behind)
 
     # -- the deployment ------------------------------------------------------------------------------------
@@ -373,6 +379,40 @@ class Examination:
         paths = [path for path in version.data_paths() if not within(path, naming.folder_of(version.name))]
         guesses = self.cluster.query(self.host.name, libraries.suggest, version.without_settings(), paths)
         return {path: ownership.LIBRARY if guesses.get(path) else libraries.UNDECIDED for path in paths}
+
+
+def _index_by_data(found: Survey) -> PathIndex[tuple[str, Container]]:
+    """Return (its project or "", container) by the paths and volumes that it mounts."""
+    index = PathIndex[tuple[str, Container]]()
+    users = [("", container) for container in found.loose]
+    users += [(original.name, container) for original in found.projects for container in original.containers]
+    for user in users:
+        for mount in user[1].mounts:
+            for key in filter(None, (mount.path, mount.volume)):
+                index.add(key, user)
+    return index
+
+
+def _neighbours(footprints: Collection[Footprint]) -> dict[str, set[str]]:
+    """Return {app: those with which it shares data, and one other user of each of its networks and volumes}."""
+    users = PathIndex[str]()
+    writers = PathIndex[str]()
+    first_users: dict[str, list[str]] = {}
+    for footprint in footprints:
+        for resource in footprint.resources:
+            first_users[resource] = [*first_users.get(resource, []), footprint.name][:2]
+        for mount in footprint.mounts:
+            users.add(mount.path, footprint.name)
+            if mount.writable:
+                writers.add(mount.path, footprint.name)
+    found = {}
+    for footprint in footprints:
+        names = {name for resource in footprint.resources for name in first_users[resource]}
+        for mount in footprint.mounts:
+            if not mount.is_system:
+                names.update((users if mount.writable else writers).overlapping(mount.path))
+        found[footprint.name] = names - {footprint.name}
+    return found
 
 
 def _is_in_use(original: Original) -> bool:

@@ -16,7 +16,6 @@ import yaml
 
 from omega.apps.node.importing import survey
 from omega.apps.node.importing.survey import Original
-from omega.apps.records import record_store
 from omega.core import compose_file, files, units
 from omega.core.service_data import within
 from omega.plans.cluster import Cluster
@@ -213,8 +212,6 @@ class ProjectFiles:
 
 def fetch_project(mirror: Mirror, original: Original) -> tuple[ProjectFiles, Project]:
     """Fetch what Compose reads of a project. Return that, and the project as read from the mirror. Raise BadInput."""
-    if not record_store.NAME.fullmatch(original.name):
-        raise BadInput(f"invalid name {original.name!r}", "start it with another one: docker compose -p NAME up -d")
     fetched = ProjectFiles(original, mirror)
     fetched.add(mirror.fetch([*original.files, *original.env_files, f"{original.folder}/.env"]))
     missing = [path for path in (*original.files, *_named_env_files(original)) if path not in fetched.places]
