@@ -64,14 +64,14 @@ class Original:
         }
         self.compose = {"services": {"web": self.service}, "volumes": {"data": {}}}
 
-    def up(self):
+    def up(self, variables=""):
         self.host.run(f"mkdir -p {self.folder}/db {self.folder}/code; touch {self.folder}/db/ready")
         self.write("compose.yaml", yaml.safe_dump(self.compose))
         self.write("code/server.py", SERVER)
         self.write(".env", "PASSWORD=hunter2\n")
         self.write("passwd", "owner:secret\n")
         self.host.run(f"cd {self.folder}; chown -R 999:998 db passwd; chmod 700 db; chmod 600 passwd")
-        self.host.run(f"cd {self.folder}; WORD=from-shell docker compose up --detach")
+        self.host.run(f"cd {self.folder}; WORD=from-shell {variables} docker compose up --detach")
         self.site.wait("the first write", lambda: self.host.path(f"{self.folder}/db/log").exists())
         return self
 
@@ -211,6 +211,33 @@ def test_a_project_without_data_of_its_own_is_imported(site):
     idle.bring_in()
     assert idle.is_retired()
     site.wait_supervised("idle")
+
+
+@pytest.mark.long
+def test_a_project_whose_app_would_differ_keeps_running(site):
+    old = site.strangers["old"]
+    shell = Original(site, old, "shell", "${BIND:-0.0.0.0}:8005")
+    shell.service["command"].append("--password=${KEY:-}")
+    shell.up("BIND=127.0.0.1 KEY=tulip")
+    twice = Original(site, old, "twice", 0).up()
+    old.run(f"cd {twice.folder}; WORD=from-shell docker compose create --scale web=2")
+    other = Original(site, old, "other", 0)
+    other.service["volumes"].append("/srv/rules:/rules:ro")
+    old.run("mkdir /srv/rules; echo allow > /srv/rules/a")
+    site.master.run("mkdir /srv/rules; echo deny! > /srv/rules/a")
+    other.up()
+    retagged = Original(site, site.master, "retagged", 0)
+    retagged.service["image"] = "mine"
+    site.master.run(f"docker create --name base {shell.service['image']} a; docker commit base mine")
+    retagged.up()
+    site.master.run("docker commit --change 'ENV RELEASE=2' base mine")
+
+    keys = {shell: "Config.Cmd, HostConfig.PortBindings.80/tcp", twice: "twice-web-2", other: "/srv/rules"}
+    for original, key in (*keys.items(), (retagged, "Image")):
+        output = original.bring_in(code=1).output
+        assert key in output.partition("cannot be imported")[2]
+        assert "tulip" not in output
+        assert any(container["State"]["Running"] for container in original.containers())
 
 
 @pytest.mark.long

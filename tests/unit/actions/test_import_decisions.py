@@ -225,6 +225,25 @@ def test_values_from_a_shell_are_refused_by_their_keys_and_not_shown():
     assert "Unused" not in problems
 
 
+def test_a_port_that_only_the_old_daemon_restricts_is_refused():
+    def problems(address):
+        bindings = {"80/tcp": [{"HostIp": "", "HostPort": "81"}]}
+        details = {"Config": {"Image": "web", "ExposedPorts": {"80/tcp": {}}}, "HostConfig": {"PortBindings": bindings}}
+        ports = {"80/tcp": [{"HostIp": address, "HostPort": "81"}]}
+        details |= {"Mounts": [], "NetworkSettings": {"Networks": {"shop_default": {}}, "Ports": ports}}
+        running = container(settings=settings.of_container(details, {}))
+        return "".join(judged([running], ports=[{"published": "81", "target": 80}]).problems)
+
+    assert not problems("0.0.0.0")
+    assert "HostConfig.PortBindings.80/tcp" in problems("127.0.0.1")
+
+
+def test_a_host_cannot_report_a_project_twice():
+    shop = rpc.to_json(Original("shop", FOLDER, [], [], []))
+    with pytest.raises(ValueError, match="same name"):
+        rpc.decode_result(survey.read, {"projects": [shop, shop]})
+
+
 def test_a_limit_that_the_old_kernel_has_dropped_is_printed_and_another_one_refused():
     candidate = judged([container()], mem_limit="1000")
     assert not candidate.problems

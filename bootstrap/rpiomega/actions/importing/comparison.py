@@ -19,6 +19,7 @@ COUNT = "Containers"  # the key of a service that has too many
 _INHERITED = re.compile(
     r"Config\.(Cmd|Entrypoint|StopSignal|User|WorkingDir|(Env|ExposedPorts|Healthcheck|Labels)\..*)"
 )
+_OF_THE_HOST = ("IPAM.", "Options.com.docker.network.driver.mtu=")  # in a network that does not name them
 _SHORT_ID = re.compile("[0-9a-f]{12}")  # also an earlier container's: Watchtower copies it to the next
 # {key: the values that dockerd chooses by its version and its kernel, if a service names none}
 _CHOSEN_BY_DOCKER = {
@@ -59,6 +60,7 @@ def compare(original: Original, model: Section, images: Mapping[str, Image] | No
             planned = _planned(service, model, (images or {}).get(name, container.runs))
             running = dict(container.settings)
             _align_names(running, planned, container, service, original.name)
+            _align_aliases(running, planned, container, service)
             _align_references(running, planned, services)
             _align_defaults(running, planned, service)
             _align_mounts(running, planned)
@@ -97,7 +99,7 @@ def _between_replicas(name: str, containers: list[Container]) -> Iterator[Differ
 
 
 def _align_names(running: Settings, planned: Settings, container: Container, service: Section, project: str) -> None:
-    """Docker and Compose give a container a name, a host name and aliases by themselves."""
+    """Docker and Compose give a container a name and a host name by themselves."""
     usual = re.fullmatch(rf"{re.escape(project)}[-_]{re.escape(container.service)}[-_][0-9]+", container.name)
     if "container_name" in service or not usual:
         running["Name"] = [container.name]
@@ -110,11 +112,20 @@ def _align_names(running: Settings, planned: Settings, container: Container, ser
     if "domainname" not in service and shares_names:
         running.pop("Config.Domainname", None)
 
+    image = "".join(running.pop("Config.Image", []))
+    if planned.pop("Config.Image", None) and not image.startswith("sha256:"):
+        running["Config.Image"] = [image_names.full_tag(image)]
+        planned["Config.Image"] = [image_names.full_tag(service["image"])]
+
+
+def _align_aliases(running: Settings, planned: Settings, container: Container, service: Section) -> None:
+    """A container's own names are among its aliases, and its links are listed once for each network."""
+    own = {container.name, container.service, *container.settings.get("Config.Hostname", [])}
     for side in (running, planned):
         links = side.pop("HostConfig.Links", [])
         for key in [key for key in side if key.startswith("Networks.")]:
             if key.endswith(".Aliases"):
-                aliases = set(side[key]) - {container.name, container.service, hostname}
+                aliases = set(side[key]) - own
                 side[key] = sorted(alias for alias in aliases if not _SHORT_ID.fullmatch(alias))
             elif key.endswith(".Links"):
                 links = [*links, *side.pop(key)]
@@ -122,11 +133,6 @@ def _align_names(running: Settings, planned: Settings, container: Container, ser
     if service.get("links"):  # Compose also links each container by its own name, and by its number
         named = planned["HostConfig.Links"]
         running["HostConfig.Links"] = [link for link in running["HostConfig.Links"] if link in named]
-
-    image = "".join(running.pop("Config.Image", []))
-    if planned.pop("Config.Image", None) and not image.startswith("sha256:"):
-        running["Config.Image"] = [image_names.full_tag(image)]
-        planned["Config.Image"] = [image_names.full_tag(service["image"])]
 
 
 def _align_references(running: Settings, planned: Settings, services: Mapping[str, str]) -> None:
@@ -198,7 +204,7 @@ def _add_definitions(running: Settings, planned: Settings, container: Container,
         name = network["name"]
         if not network.get("external") and name in container.networks:
             wanted = translation.of_network(network)
-            found = [word for word in container.networks[name] if word in wanted or not word.startswith("IPAM.")]
+            found = [word for word in container.networks[name] if word in wanted or not word.startswith(_OF_THE_HOST)]
             running[f"Network.{name}"] = found
             planned[f"Network.{name}"] = wanted
     mounts = {mount.volume: mount for mount in container.mounts if not is_anonymous(mount.volume)}

@@ -117,7 +117,9 @@ class Destination:
         for name, record in self._cluster.read_app_records().items():
             if record.node == self._node and any(within(_path_of(item), path) for path in record.version.paths()):
                 users.append(name)
-        for original in self._cluster.call(self._host.name, survey.read, users).projects if users else ():
+        if not users:
+            return False
+        for original in self._cluster.call(self._host.name, survey.read, users).projects:
             has_path = any(mount.path and within(item.origin, mount.path) for mount in original.mounts)
             if has_path and original.handover and not original.is_active:
                 return True

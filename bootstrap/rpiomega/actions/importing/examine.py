@@ -90,6 +90,7 @@ class Examination:
         self._site_folder = scratch.resolve() / "site"
         self._mirror = fetch.Mirror(cluster, host.name, scratch.resolve() / "host")
         self._deployed = cluster.read_records()
+        self._examined = {original.name: _ids(original) for original in host.survey.projects}
         self._users = _index_by_data(host.survey)
         self._load = Counter(map(cluster.placement.holder, cluster.placement.apps))  # apps on each node
         self.is_in_place = host.is_node and request.node in ("", host.name)
@@ -173,6 +174,8 @@ class Examination:
             may_be_copied = not self.is_in_place or item.is_plain_volume or within(item.origin, original.folder)
             if item.origin:
                 facts = self.cluster.call(self.host.name, survey.describe, [item.origin], may_be_copied)
+                if item.origin not in facts:
+                    raise Refused("invalid_answer", f"{self.host.name} has not described {item.origin}", AGAIN)
                 item.facts = facts[item.origin]
         foreign = [mount for container in self._other_users(candidate, {original.name}) for mount in container.mounts]
         data.choose_places(candidate.data, original, project, foreign, self.is_in_place)
@@ -333,11 +336,10 @@ class Examination:
     def require_same_containers(self, group: Group) -> None:
         """An updater may have replaced a container since the table was printed. Raise Refused."""
         names = [candidate.name for candidate in group if not candidate.is_resumed]
-        examined = {original.name: original for original in self.host.survey.projects if original.name in names}
-        for original in self.cluster.call(self.host.name, survey.read, names).projects:
-            if original.name not in examined or _ids(original) != _ids(examined[original.name]):
-                cause = f"the containers of {original.name} have changed since they were compared"
-                raise Refused("changed", cause, AGAIN)
+        present = {item.name: _ids(item) for item in self.cluster.call(self.host.name, survey.read, names).projects}
+        for name in names:
+            if present.get(name) != self._examined[name]:
+                raise Refused("changed", f"the containers of {name} have changed since they were compared", AGAIN)
 
     def _prepare(self, session: Session, candidate: Candidate, lock: DeploymentLock) -> AppDeployment:
         assert candidate.project
@@ -430,7 +432,7 @@ def _pins_of(candidate: Candidate, project: Project) -> dict[str, str]:
     for container in candidate.original.containers:
         if container.service not in project.services:
             continue
-        image = project.services[container.service].get("image")
+        image = project.services[container.service].get("image", "")
         pin = f"{image}@{container.digest}" if image and container.digest and "@" not in image else image
         is_nameless = container.image.startswith("sha256:") and container.image != image
         is_lost = (container.is_image_replaced or is_nameless) and not (image and container.digest)

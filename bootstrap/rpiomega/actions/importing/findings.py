@@ -15,7 +15,7 @@ from rpiomega.actions.importing.candidate import Candidate
 from rpiomega.actions.importing.comparison import Difference
 from rpiomega.apps.compose import CLOCK_FILES, Project
 
-REBUILD = "run `docker compose build --pull` and `docker compose up -d` for it, and check that it works"
+REBUILD = "run `docker compose build --pull` and `docker compose up -d`, and check the app; or push its image"
 RECREATE = "run `docker compose up -d --force-recreate` for it, and check that it works"
 MAX_KEYS = 8  # in one message
 # Docker drops a limit that the kernel does not support, as that of Raspberry Pi OS does for the memory.

@@ -105,7 +105,7 @@ def count_of(service: Section) -> int:
 
 
 def _config(service: Section) -> dict[str, Any]:
-    config = {name: service.get(key) for key, name in _CONFIG.items()}
+    config: dict[str, Any] = {name: service.get(key) for key, name in _CONFIG.items()}
     config["Env"] = [f"{key}={value}" for key, value in service.get("environment", {}).items() if value is not None]
     config["ExposedPorts"] = [*map(str, service.get("expose", [])), *_port_bindings(service)]
     config["StopTimeout"] = _nanoseconds(service.get("stop_grace_period", "")) // 10**9

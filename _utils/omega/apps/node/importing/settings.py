@@ -66,17 +66,22 @@ def _setting(key: str, value: Any) -> Settings:
         return {f"{key}.{port}": sorted(set(map(_binding, entries))) for port, entries in value.items() if entries}
     if name == "Ulimits":
         return {f"{key}.{limit['Name']}": [f"{limit['Soft']}:{limit['Hard']}"] for limit in value}
+    return dict(_leaves(key, _normalized(name, value)))
+
+
+def _normalized(name: str, value: Any) -> Any:
+    """Return the one spelling of a value that has several."""
     if name == "Volumes":
-        return {key: sorted(map(posixpath.normpath, value))}
+        return sorted(map(posixpath.normpath, value))
     if name == "WorkingDir":
-        return {key: [posixpath.normpath(value)]}
+        return posixpath.normpath(value)
     if name in ("CapAdd", "CapDrop"):
-        return {key: sorted({capability.upper().removeprefix("CAP_") for capability in value})}
+        return sorted({capability.upper().removeprefix("CAP_") for capability in value})
     if name == "SecurityOpt":  # Docker adds label=disable by itself, and Debian has no SELinux
-        return dict(_leaves(key, sorted(set(map(_security_option, value)) - {"label=disable"})))
-    if name in ("Cmd", "Entrypoint", "Healthcheck", "Dns", "DnsSearch") or not isinstance(value, list):
-        return dict(_leaves(key, value))
-    return {key: sorted(set(map(_text, value)))}
+        return sorted(set(map(_security_option, value)) - {"label=disable"})
+    if isinstance(value, list) and name not in ("Cmd", "Entrypoint", "Dns", "DnsSearch"):
+        return sorted(set(map(_text, value)))
+    return value
 
 
 def _leaves(key: str, value: Any) -> Iterator[tuple[str, list[str]]]:
@@ -132,8 +137,20 @@ def of_container(details: Mapping[str, Any], names: Mapping[str, str]) -> Settin
             host[key] = ""
     donors = [entry.partition(":")[0] for entry in host.get("VolumesFrom") or ()]
     host["VolumesFrom"] = [f"container:{names.get(donor, donor)}" for donor in donors]
+    host["PortBindings"] = _bound_ports(details)
     networks = details["NetworkSettings"]["Networks"]
     return flatten({"Config": details["Config"], "HostConfig": host, "Networks": networks}) | _mounts(details)
+
+
+def _bound_ports(details: Mapping[str, Any]) -> dict[str, list[dict[str, str]]]:
+    """A port without an address listens at that of `ip` in daemon.json, or of its network, which may be 127.0.0.1."""
+    bindings = {}
+    for port, entries in (details["HostConfig"].get("PortBindings") or {}).items():
+        listening = (details["NetworkSettings"].get("Ports") or {}).get(port) or ()
+        named = {entry["HostIp"] for entry in entries or ()}
+        default = min({entry["HostIp"] for entry in listening} - named - {"::"}, default="")
+        bindings[port] = [{**entry, "HostIp": entry["HostIp"] or default} for entry in entries or ()]
+    return bindings
 
 
 def _mounts(details: Mapping[str, Any]) -> Settings:

@@ -153,6 +153,10 @@ class Survey:
     networks: dict[str, str] = field(default_factory=dict)
     volumes: dict[str, list[str]] = field(default_factory=dict, repr=False)
 
+    def __post_init__(self) -> None:
+        if len({project.name for project in self.projects}) < len(self.projects):
+            raise ValueError("two projects have the same name")
+
 
 @dataclass(frozen=True)
 class PathFacts:
@@ -400,7 +404,9 @@ def fingerprint(path: str) -> str:
     """Return a digest of the names and contents of a file or directory, which is the same for a copy of it."""
     root = os.path.realpath(path)
     digest = hashlib.sha256(_summary(root).encode())
-    for folder, folders, names in os.walk(root, onerror=_fail) if os.path.isdir(root) else ():
+    if not os.path.isdir(root):
+        return digest.hexdigest()
+    for folder, folders, names in os.walk(root, onerror=_fail):
         folders[:] = sorted(set(folders) - {KEPT_ON_DISK, "lost+found"})
         for name in (*folders, *sorted(names)):
             entry = os.path.join(folder, name)
