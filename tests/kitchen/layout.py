@@ -1,4 +1,4 @@
-"""A stand-in for kitchen-salt 0.7.2, which needs Ruby: the files that its provisioner salt_solo sends to a container."""
+"""A stand-in for kitchen-salt 0.7.2, which needs Ruby: the files that its provisioner sends to a container."""
 
 import pathlib
 import shutil

@@ -73,9 +73,8 @@ def test_a_non_numeric_argument_is_an_invocation_error(salt, call):
 
 
 def test_url_and_token_come_from_pillar_too(load_modules, consul_server):
-    secrets = {"rpiomega_secrets": {"consul": {"token": consul_server.token}}}
-    modules = load_modules({"consul": {"url": consul_server.url}, **secrets})
-    assert modules["consul.list"]()["res"]
+    modules = load_modules({"consul": {"url": consul_server.url, "token": consul_server.token}})
+    assert modules["consul.put"](key="test/from-pillar")["res"]
 
 
 def test_url_and_token_as_arguments_in_the_former_order(load_modules, consul_server):
