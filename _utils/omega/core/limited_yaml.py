@@ -38,11 +38,12 @@ class _Composer(yaml.composer.Composer):
         self._extents: dict[yaml.Node, _Extent] = {}  # of the complete nodes that have an anchor
 
     def compose_node(self, parent: Any, index: Any) -> Any:
-        event = self.peek_event()  # type: ignore[attr-defined]
+        event: Any = self.peek_event()  # type: ignore[attr-defined]
+        start = event.start_mark
         if isinstance(event, yaml.AliasEvent):
             node = super().compose_node(parent, index)
             if node not in self._extents:
-                raise LimitExceeded(problem="recursive alias", problem_mark=event.start_mark)
+                raise LimitExceeded(problem="recursive alias", problem_mark=start)
             self._count(self._extents[node], event)
             return node
 
