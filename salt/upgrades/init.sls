@@ -25,7 +25,7 @@ include:
 {#- A new time of day can make the timer overdue, and systemd would start the upgrade during this apply. Stop the timer
     and touch its stamp, so that it counts as just triggered (systemd.timer(5), `Persistent=`). #}
 {% set updates = 'apt-daily-upgrade.timer' %}
-{% set stop = 'systemctl stop ' ~ updates ~ '; touch /var/lib/systemd/timers/stamp-' ~ updates %}
+{% set stop = 'systemctl stop ' ~ updates ~ '; mkdir -p /var/lib/systemd/timers; touch /var/lib/systemd/timers/stamp-' ~ updates %}
 {% set conffiles = '/usr/local/lib/rpiomega/unattended-apt.conf' %}
 {% set unit = '/etc/systemd/system/apt-daily-upgrade.service.d/rpiomega.conf' %}
 {% set reboot = {'at': time_of_day(begins + upgrades.gap // 2), 'probe': '/usr/local/lib/rpiomega/can-reboot'} %}
