@@ -17,7 +17,7 @@ from rpiomega.errors import BadInput
 
 SECTIONS = ("services", "networks", "volumes", "configs", "secrets")
 _TOP_LEVEL_KEYS = (*SECTIONS, "include", "name", "version")
-LIMITS_HINT = "see `rpiomega help limits`"
+LIMITS_HINT = "see `rpiomega help input-limits`"
 
 
 def needed(candidates: list[str], suffices: Callable[[list[str]], bool], kept: Sequence[str] = ()) -> list[str]:
@@ -82,11 +82,15 @@ def referenced_files(files: Iterable[Path], folder: Path) -> list[Path]:
         bases |= directories
     found = {path for path, _ in paths} | {base / ".env" for base in bases - {folder}}
     existing = {path for path in found if os.path.lexists(path)}
-    for path in filter(os.path.isfile, existing):
-        if path.stat().st_size > input_limits.MAX_FILE_SIZE:
-            raise BadInput(input_limits.TOO_LARGE, LIMITS_HINT, subject=str(path))
+    _require_small(existing)
     unresolved = {Path(name) for name, _ in names if re.search(r"^~|\$", name)}
     return sorted(existing | unresolved)
+
+
+def _require_small(paths: Iterable[Path]) -> None:
+    for path in filter(os.path.isfile, paths):
+        if path.stat().st_size > input_limits.MAX_FILE_SIZE:
+            raise BadInput(input_limits.TOO_LARGE, LIMITS_HINT, subject=str(path))
 
 
 def _require_at_most(limit: int, count: int, things: str, subject: Path) -> None:

@@ -12,6 +12,7 @@ ROOT = Path(__file__).resolve().parents[3]
 # All that the board's code and the core may import beside the standard library.
 EXCEPTIONS = {
     ("netplan_edit.py", "yaml"),  # netplan.io depends on python3-yaml
+    ("limited_yaml.py", "yaml"),  # only for the workstation and for Salt
     ("execution.py", "salt"),  # setup.cfg forbids the board this module
     ("rpiomega_call.py", "salt"),  # loaded by salt-call, never by the board's own Python
 }
