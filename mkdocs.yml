@@ -83,7 +83,7 @@ nav:
       - reference/states.md
       - reference/salt-functions.md
       - reference/formats.md
-      - reference/limits.md
+      - reference/input-limits.md
       - reference/app-rules.md
       - reference/update-rules.md
       - reference/ingress-rules.md
