@@ -327,7 +327,6 @@ def _parse_container(item: dict[str, Any], services: dict[str, dict[str, str]]) 
         if mount.get("Type") == "volume"
         or (mount.get("Type") == "bind" and mount.get("RW") and not service_data.is_system_path(mount["Source"]))
     }
-    read_only = [mount["Source"] for mount in item.get("Mounts") or [] if _is_read_only_data(mount)]
     # The engine lists an ID in place of a tag that has moved since.
     image = container_labels.get(service_data.IMAGE_LABEL) or item.get("Image") or ""
     return Container(
@@ -341,13 +340,13 @@ def _parse_container(item: dict[str, Any], services: dict[str, dict[str, str]]) 
         exempt={name: kind for name, kind in data.items() if kind},
         serves_dns=any(port.get("PrivatePort") == 53 for port in item.get("Ports") or [])
         or bool(_DNS_IMAGES.search(image)),
-        read_only=tuple(sorted(map(os.path.normpath, read_only))),
+        read_only=_read_only_paths(item),
     )
 
 
-def _is_read_only_data(mount: Mapping[str, Any]) -> bool:
-    is_read_only_bind = mount.get("Type") == "bind" and not mount.get("RW")
-    return is_read_only_bind and service_data.may_hold_read_only_data(mount["Source"])
+def _read_only_paths(item: Mapping[str, Any]) -> tuple[str, ...]:
+    binds = [mount for mount in item.get("Mounts") or [] if mount.get("Type") == "bind" and not mount.get("RW")]
+    return tuple(sorted(filter(service_data.may_hold_read_only_data, map(mount_name, binds))))
 
 
 def _resolve_automounts(mounts: dict[str, str], fstab: Mapping[str, tuple[str, list[str]]]) -> dict[str, str]:
