@@ -53,7 +53,7 @@ from tests.search.stand_in_session import Connection, ExportWriter, WorldRebuild
 from tests.search.world import ADDRESSES
 
 TIMEOUT = 60
-CHECKOUTS = ("/first", "/second")  # the site's folders, as on two computers
+CHECKOUTS = ("/tmp/first", "/tmp/second")  # the site's folders, as on two computers; they never fill up
 EXPORT = "/export"
 SITE = SiteFacts(ADDRESSES, [MASTER], backed_up=NODES, master=MASTER)
 

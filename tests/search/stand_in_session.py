@@ -10,6 +10,7 @@ from unittest import mock
 from omega.apps.node.transfer import directory, rsync
 from omega.apps.records import record_store
 from omega.core import files, layout
+from omega.core.errors import NodeError
 from rpiomega.actions.rebuild import Rebuild
 from rpiomega.node.board import Board
 from rpiomega.node.export_folder import ExportFolder
@@ -93,8 +94,11 @@ class ExportWriter:
     def opened(cls, transport, path):
         files.write("/etc/passwd", "root:x:0:0::/:/bin/sh\n")
         folder = ExportFolder(path)
-        with folder.opened():
-            yield cls(transport, folder)
+        try:
+            with folder.opened():
+                yield cls(transport, folder)
+        except OSError as error:  # the real one is another process, which answers with the cause
+            raise NodeError(str(error)) from None
 
     def receive(self, sender, copy_pass):
         def is_excluded(name):

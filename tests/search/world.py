@@ -160,6 +160,7 @@ class World:
     def boot(self):
         """Switch on the machines that are off."""
         self.workstation.is_on = True
+        self.workstation.make_room()
         for node, machine in self.nodes.items():
             if not machine.is_on:
                 machine.boot()
