@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from omega.backup.config_files import MAINTENANCE
-from omega.core import files, formats, polling
+from omega.core import files, formats, polling, schema
 from omega.repository import fingerprint, restic
 from omega.repository.backup_targets import DISK
 from omega.repository.errors import ResticError
@@ -159,13 +159,16 @@ def read_settings(folder: str) -> dict[str, Any]:
 
 
 def recorded_urls(folder: str) -> list[str]:
-    """Return the URLs of the repositories that are known to have existed."""
+    """Return the URLs of the repositories that are known to have existed. Raise ResticError (damaged)."""
     path = os.path.join(folder, RECORD)
-    try:
-        urls = formats.KNOWN_REPOSITORIES.loads(files.read(path) or "[]", path)
-    except ValueError:
+    text = files.read(path)
+    if text is None:
         return []
-    return [url for url in urls if isinstance(url, str)] if isinstance(urls, list) else []
+    try:
+        return list(schema.decode(list[str], formats.KNOWN_REPOSITORIES.loads(text, path), path))
+    except ValueError:  # an empty list would let a new repository hide the loss of one
+        hint = "see with `rpiomega backup list` that this node's backups exist, then delete the file"
+        raise ResticError("damaged", f"{path} is damaged", hint) from None
 
 
 def record_urls(folder: str, urls: Iterable[str]) -> None:

@@ -133,9 +133,13 @@ def _mount_overlaps(mount: dict[str, Any], name: str) -> bool:
 def finish(client: DockerClient, name: str, dirs: BackupDirs) -> str:
     """Complete or roll back an interrupted restore of a volume. Return the action taken, or "" if there was none."""
     path = journal_path(dirs, name)
-    entry = formats.RESTORE_JOURNAL.loads(files.read(path) or "null", path)
-    if not entry:
+    text = files.read(path)
+    if text is None:
         return ""
+    try:
+        entry = formats.RESTORE_JOURNAL.loads(text, path)
+    except ValueError:
+        raise RestoreError("damaged", f"{path} is damaged", "see `rpiomega help formats damaged-files`") from None
     if "inode" not in entry:  # the swap had not started
         dump_restore.clean_up(client, dirs)
         for folder in entry["staging"]:

@@ -1,22 +1,27 @@
 """A stored file that cannot be read is a finding with a safe hint, and never counts as absent."""
 
+import os
 import shlex
 import subprocess
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 import stored_formats
-from stored_formats import NOW, VERSION, VERSION_ID
+from stored_formats import DIRS, NOW, VERSION, VERSION_ID
 
 from omega.apps.node import inspection, journal, runtime, storage
 from omega.apps.node.checkpoints import scope
 from omega.apps.records import history, placement_history, record_store
 from omega.apps.records.record_store import AppRecord, DamagedRecord
-from omega.core import layout, schema
+from omega.apps.records.source_store import read_summary
+from omega.backup import repositories
+from omega.core import files, layout, schema
 from omega.core.errors import Failure
 from omega.master.unattended import journal as unattended
 from omega.plans.cluster import Cluster, SiteFacts
+from omega.restore import volume
 from rpiomega.actions.deploy import records
 from rpiomega.health.doctor import stored_files as findings
 from rpiomega.node.board import Board
@@ -105,14 +110,17 @@ def test_a_damaged_list_is_not_started_afresh(secrets, tmp_path, content):
     uses = {
         history.path_of(secrets, "blog"): lambda: history.append(secrets, "blog", entry, VERSION_ID),
         placements: lambda: placement_history.add(placements, "pi3", secrets),
+        record_store.history_path(secrets, "blog", "sources-summary.json"): partial(read_summary, secrets, "blog"),
         unattended.PATH: unattended.read,
+        repositories.RECORD: lambda: repositories.record_urls(".", ["rest:https://pi1/pi2"]),
+        volume.journal_path(DIRS, "front_db"): lambda: volume.finish(None, "front_db", DIRS),
     }
     for file, use in uses.items():
-        Path(file).write_text(content)
+        files.write(os.path.abspath(file), content)
         with pytest.raises(Failure, match="damaged"):
             use()
         assert Path(file).read_text() == content
-    assert len(findings_of(tmp_path)) == 2  # the third only on a live board
+    assert len(findings_of(tmp_path)) == 3  # the others are not at the paths of a board
 
 
 @pytest.mark.parametrize(

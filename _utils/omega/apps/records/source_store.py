@@ -6,7 +6,6 @@ They are among its earlier records: private, in the master's backups, in no pill
 
 from __future__ import annotations
 
-import contextlib
 import glob
 import os
 from dataclasses import asdict, dataclass, field, replace
@@ -64,13 +63,17 @@ def read_names(secrets: str) -> list[str]:
 
 
 def read_summary(secrets: str, name: str) -> SourceSummary:
-    """Return the summary of a project; an empty one if it has none, or a damaged one."""
+    """Return the summary of a project; an empty one if it has none. Raise `record_store.DamagedRecord`."""
     path = record_store.history_path(secrets, name, _SUMMARY)
-    with contextlib.suppress(ValueError):
-        fields = formats.SOURCES_SUMMARY.loads(files.read(path) or "{}", path)
-        summary: SourceSummary = schema.decode(SourceSummary, fields, "summary")
-        return summary
-    return SourceSummary()
+    text = files.read(path)
+    if text is None:
+        return SourceSummary()
+    try:
+        summary: SourceSummary = schema.decode(SourceSummary, formats.SOURCES_SUMMARY.loads(text, path), "summary")
+    except ValueError:
+        hint = "make sure that this checkout has the project's newest files, then delete it"
+        raise record_store.DamagedRecord(path, hint) from None
+    return summary
 
 
 def clear_digest(secrets: str, name: str, digests: Optional[dict[str, str]] = None, author: str = "") -> None:

@@ -26,6 +26,10 @@ _JSON_FILES = {
     f"{layout.ORIGINALS}/*.json": JOURNAL,
     f"{layout.BACKUP_STATE}/restores/*.json": JOURNAL,
     f"{layout.BACKUP_CONFIG}/repositories.json": LIST,
+    f"{layout.SECRETS}/consul/revoked.json": LIST,
+    f"{layout.SECRETS}/stacks/*.history/sources-summary.json": LIST,
+    layout.UPGRADE_JOURNAL: JOURNAL,
+    "/var/lib/rpiomega/evictions/*.json": JOURNAL,
 }
 
 
