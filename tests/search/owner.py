@@ -253,7 +253,9 @@ def _export(cluster, app):
         patch.setattr(DeployedApp, "connect", lambda _: None)
         patch.setattr(export, "Peer", lambda _, node, *__: SimpleNamespace(node=node, sent=0))
         patch.setattr(export, "_writer", lambda *_: ExportWriter.opened(cluster.transport, EXPORT))
-        export.export(cluster.session, export.ExportRequest(app, export.Destination(EXPORT), timeout=TIMEOUT))
+        export.export(
+            cluster.session, export.ExportRequest(app, export.Destination(EXPORT), export.ALL, timeout=TIMEOUT)
+        )
 
 
 @contextlib.contextmanager

@@ -4,7 +4,7 @@ import os
 import re
 
 from tests.search import home, owner
-from tests.search.home import APPS, DAY, within
+from tests.search.home import APPS, DAY
 from tests.search.oracle import Violation, read_claims, writers
 
 LIFETIME = 14 * DAY
@@ -66,10 +66,9 @@ class WaysBack:
         node, present, claims = self._at_start[app]
         if not self.world.engines[node].is_running(app):
             present = self.oracle.in_place[node]
-        left = [owner.paths_in(line)[0] for line in command.output if line.startswith("NOT COPIED")]
-        self.oracle.check_copy(app, exported, "export", may_lack_paths=bool(left))
+        self.oracle.check_copy(app, exported, "export")
         for file in sorted(set(present.values()) - exported):
-            if app in writers(file.path, claims) and not any(within(file.path, path) for path in left):
+            if app in writers(file.path, claims):
                 raise Violation(7, f"the export of {app} lacks {file}")
 
     def check_history(self, app):
