@@ -152,6 +152,7 @@ class Household:
         """Export an app, which writes meanwhile. Start it if an interrupted command has said so."""
         command = self._execute(f"export {app}", cut)
         if command.error and any(f"rpiomega start {app}" in line for line in command.output):
+            self.world.boot()
             self._execute(f"start {app}")
         return command
 
@@ -169,6 +170,7 @@ class Household:
         command = self._execute(f"rebuild {options}".strip(), cut)
         nodes = re.findall(r"(?m)^(\w+) returns on (\w+)$", "\n".join(command.output))
         if command.error and any("Set the state" in line for line in command.output):
+            self.world.boot()
             for machine in self.world.nodes.values():
                 machine.make_room()
                 machine.connect(STORAGE, True)

@@ -86,6 +86,7 @@ class World:
                 patch.setattr(time, name, _on_machines(function, getattr(time, name)))
             # Docker, and the network.
             patch.setattr(local_api, "request", self._request)
+            patch.setattr("rpiomega.node.api.docker", lambda _, path: (self.engine.request("GET", path).data, ""))
             patch.setattr(engine, "connect", lambda *_, **__: self.engine.client())
             patch.setattr(readiness, "_accepts", lambda *_: True)
             patch.setattr(urls, "request", lambda *_: urls.Answer(True))
