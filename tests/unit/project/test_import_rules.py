@@ -88,7 +88,7 @@ def test_the_agent_has_all_that_it_imports_and_runs_on_python_3_9():
                 assert {path for path in candidates if (ROOT / "_utils" / path).exists()} <= names, file.at
             elif parts[0] not in {"rpiomega", *sys.stdlib_module_names}:
                 external.add((file.name, parts[0]))
-    assert external == EXCEPTIONS - {("execution.py", "salt")}
+    assert external == EXCEPTIONS - {("execution.py", "salt"), ("limited_yaml.py", "yaml")}
 
 
 def test_states_and_modules_import_neither_each_other_nor_the_workstation():
