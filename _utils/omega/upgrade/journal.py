@@ -50,7 +50,8 @@ class UpgradeJournal:
 
 def read() -> dict[str, Any]:
     """Return the journal's content; empty if this master has never run an upgrade."""
-    return formats.UPGRADE_JOURNAL.loads(files.read(layout.UPGRADE_JOURNAL) or "{}", layout.UPGRADE_JOURNAL)
+    text = files.read(layout.UPGRADE_JOURNAL)
+    return {} if text is None else formats.UPGRADE_JOURNAL.loads(text, layout.UPGRADE_JOURNAL)
 
 
 @contextlib.contextmanager

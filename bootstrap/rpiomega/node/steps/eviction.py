@@ -48,7 +48,7 @@ def read_eviction(board: Board, name: str) -> Optional[EvictionRecord]:
     """Return the record of a node's last eviction, or None."""
     path = RECORD.format(name)
     text = board.read(path)
-    return schema.decode(EvictionRecord, formats.EVICTION.loads(text, path), path) if text else None
+    return schema.decode(EvictionRecord, formats.EVICTION.loads(text, path), path) if text is not None else None
 
 
 @dataclass

@@ -55,7 +55,7 @@ def read(project: str) -> Optional[Handover]:
     """Return the record of a project's import; None if none has begun, or it was undone."""
     path = _file_of(project)
     text = files.read(path)
-    return schema.decode(Handover, formats.IMPORT_JOURNAL.loads(text, path), path) if text else None
+    return schema.decode(Handover, formats.IMPORT_JOURNAL.loads(text, path), path) if text is not None else None
 
 
 def list_stopped() -> list[str]:
