@@ -118,7 +118,8 @@ class Store:
 
     def _revoked(self) -> dict[str, bool]:
         path = str(self.root / "consul/revoked.json")
-        return formats.REVOKED_KEYS.loads(core_files.read(path) or "{}", path)
+        text = core_files.read(path)
+        return {} if text is None else formats.REVOKED_KEYS.loads(text, path)
 
     def consul_management(self, site: dict[str, Any]) -> dict[str, Any]:
         """Return the secrets that only the master gets: the management token and every node's token."""
