@@ -389,6 +389,12 @@ def test_the_oracle_notices_a_fault_that_comes_back(home, monkeypatch, mutation,
 # -- found by the search -----------------------------------------------------------------------------------
 
 
+def test_an_export_of_a_whole_disk_lacks_its_kept_data(home):
+    home.deploy("films", {STORAGE: "own"})
+    home.update("films", is_bad=True)
+    done(home.export("films"))
+
+
 def test_a_cut_rm_leaves_no_half_of_the_data_for_the_next_deployment(home):
     home.deploy("films")
     cut(home.run("rm films --volumes", cut=Cut(r"os.remove films\.00002\.row")))
