@@ -121,7 +121,7 @@ class ExportCopy:
             self._single_files.append(CopyPass(tree.path, name, verify=True, final=True))
             return f"{name}/{rsync.SINGLE_FILE}"
         self._devices += [os.path.join(tree.path, path) for path in source.devices]
-        excluded = [*tree.excluded, *source.devices, *source.exports]
+        excluded = [*tree.excluded, *source.devices, *source.foreign]
         copier = _ExportCopier(tree.path, node, "the destination", name, label, route=self._route, excluded=excluded)
         self._copiers.append(copier)
         return name

@@ -6,6 +6,7 @@ import os
 import stat
 from dataclasses import dataclass, field
 
+from omega.apps import mounts, naming
 from omega.apps.node.file_access import AppFile, MountAccess
 from omega.apps.node.transfer import tree
 
@@ -18,12 +19,13 @@ class ExportSource:
     A file or directory to copy. The lists have relative paths.
 
     :param devices: the device files in it, which no copy gets
-    :param exports: the STAGING directories in it, since an export may go into the app's own data
+    :param foreign: what is not the app's: the cluster's backups, a disk's kept data of all apps, and the STAGING
+        directories, since an export may go into the app's own data
     """
 
     is_file: bool = False
     devices: list[str] = field(default_factory=list)
-    exports: list[str] = field(default_factory=list)
+    foreign: list[str] = field(default_factory=list)
 
 
 def locate(app: str, sources: list[str]) -> dict[str, str]:
@@ -36,9 +38,10 @@ def survey(real: str, excluded: list[str]) -> ExportSource:
     if not os.path.isdir(real):
         return ExportSource(is_file=True)
     source = ExportSource()
+    backups = mounts.backup_folder()
     for path, status in tree.walk(real, excluded):
         if stat.S_ISCHR(status.st_mode) or stat.S_ISBLK(status.st_mode):
             source.devices.append(path)
-        elif os.path.basename(path) == STAGING:
-            source.exports.append(path)
+        elif os.path.basename(path) in (STAGING, naming.KEPT_ON_DISK) or os.path.join(real, path) == backups:
+            source.foreign.append(path)
     return source
