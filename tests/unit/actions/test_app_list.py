@@ -242,6 +242,15 @@ def test_a_master_cannot_write_outside_the_projects(home, tmp_path, path):
     assert not list(tmp_path.rglob("evil"))
 
 
+@pytest.mark.parametrize("name", ["HEAD", "Head"])
+def test_a_master_cannot_make_a_folder_a_git_repository(home, name):
+    home.add("blog")
+    added = {f"apps/blog/old/{file}": {"encoded": "", "mode": 0o644} for file in (name, "config")}
+    home.forge("blog", lambda stored: stored["files"].update(added))
+    home.fetch(home.folder)
+    assert [path.name for path in (home.folder / "apps/blog/old").iterdir()] == ["config"]
+
+
 def test_a_master_cannot_give_a_project_the_files_of_the_workstation(home, tmp_path):
     secret = write(tmp_path, {"secret": "A=private"}) / "secret"
     home.add("blog", "--allow=all", env_file=str(secret))
