@@ -48,7 +48,17 @@ def read(folder: str) -> Any:
         raise ValueError(f"{location}: {error}; correct the file, or {UPLOAD_HINT}") from None
     if not isinstance(data, dict) or TOP not in data:
         raise ValueError(f"{path}: the top-level key `{TOP}` is missing; {UPLOAD_HINT}")
+    if cause := too_many_nodes(data[TOP]):
+        raise ValueError(f"{path}: {cause}; divide them among several sites")
     return formats.SITE.read(data[TOP], path)
+
+
+def too_many_nodes(site: Any) -> str:
+    """Return the cause if a site that is not validated yet exceeds the limit of nodes; else ""."""
+    nodes = site.get("nodes") if isinstance(site, dict) else None
+    if isinstance(nodes, dict) and len(nodes) > input_limits.MAX_NODES:
+        return f"more than the limit of {input_limits.MAX_NODES} nodes"
+    return ""
 
 
 @functools.lru_cache(maxsize=1)

@@ -178,6 +178,9 @@ def load(
     env_files = [path for path in env_files if path.is_file()]
     referenced_files = inputs.referenced_files(files, folder)  # first, because it refuses remote includes
     text = "\n".join(inputs.read_file(path).decode(errors="replace") for path in (*files, *env_files))
+    existing = list(filter(os.path.isfile, referenced_files))
+    other_env_files = [path for path in existing if path.suffix not in (".yaml", ".yml")]
+    inputs.require_small_variables([*env_files, *other_env_files], [*files, *existing])
 
     config = _run_config(command, environment, source)
     model = _model(config.document, source)
@@ -493,6 +496,7 @@ def _named_files(environment: Mapping[str, str]) -> str:
     """Return COMPOSE_FILE, from the shell or from the working directory's .env; "" if it is not set."""
     env_file = Path(".env")
     if env_file.is_file() and "COMPOSE_FILE" in _possible_names(env_file):
+        inputs.require_small_variables([env_file])
         environment = _variables([env_file], environment)
     return environment.get("COMPOSE_FILE", "")
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import difflib
 import os
 import re
@@ -17,6 +18,7 @@ from rpiomega.errors import BadInput
 
 SECTIONS = ("services", "networks", "volumes", "configs", "secrets")
 _TOP_LEVEL_KEYS = (*SECTIONS, "include", "name", "version")
+_ASSIGNED_OR_USED = re.compile(r"(?m)^[ \t]*(?:export[ \t]+)?(?P<assigned>[\w.-]+)[ \t]*[=:]|\$\$|\$\{?(?P<used>\w+)")
 LIMITS_HINT = "see `rpiomega help input-limits`"
 
 
@@ -91,6 +93,32 @@ def _require_small(paths: Iterable[Path]) -> None:
     for path in filter(os.path.isfile, paths):
         if path.stat().st_size > input_limits.MAX_FILE_SIZE:
             raise BadInput(input_limits.TOO_LARGE, LIMITS_HINT, subject=str(path))
+
+
+def require_small_variables(env_files: Sequence[Path], compose_files: Sequence[Path] = ()) -> None:
+    """Raise BadInput if variables multiply each other. This only estimates their sizes; Compose reads the values."""
+    sizes: dict[str, int] = {}
+    total = 0
+    for path in dict.fromkeys([*env_files, *compose_files]):
+        name = ""  # of the variable whose value is being read
+        size = 0
+        position = 0
+        text = ""
+        with contextlib.suppress(OSError):  # Compose reports that, if it needs the file
+            text = input_limits.read(path).decode(errors="replace")
+        for match in _ASSIGNED_OR_USED.finditer(text):
+            inserted = sizes.get(match["used"], 0)
+            total += inserted
+            if total > input_limits.MAX_EXPANDED_SIZE:
+                cause = f"its variables expand to more than the limit of {input_limits.MAX_EXPANDED_SIZE >> 20} MiB"
+                raise BadInput(cause, LIMITS_HINT, subject=str(path))
+            size += match.start() - position + inserted
+            position = match.end()
+            if match["assigned"] and path in env_files:
+                sizes[name] = size
+                name = match["assigned"]
+                size = 0
+        sizes[name] = size + len(text) - position
 
 
 def _require_at_most(limit: int, count: int, things: str, subject: Path) -> None:

@@ -13,6 +13,7 @@ from pydantic import ValidationError
 
 from omega.core import formats, input_limits, mask
 from omega.network.wireguard import tunnel_address
+from omega.site import file as site_file
 from rpiomega.site import checks
 from rpiomega.site.describe import describe
 from rpiomega.site.document import TOP, Document
@@ -89,9 +90,7 @@ def unknown_node(site: Site, names: Iterable[str]) -> str:
 def _validate(data: object, unquoted: dict[KeyPath, str]) -> tuple[Site | None, list[Problem]]:
     if not isinstance(data, dict) or TOP not in data:
         return None, [Problem((), "missing", f"the top-level key `{TOP}` is missing", _top_level_hint(data))]
-    nodes = data[TOP].get("nodes") if isinstance(data[TOP], dict) else None
-    if isinstance(nodes, dict) and len(nodes) > input_limits.MAX_NODES:
-        cause = f"more than the limit of {input_limits.MAX_NODES} nodes"
+    if cause := site_file.too_many_nodes(data[TOP]):
         return None, [Problem((TOP, "nodes"), "range", cause, "divide them among several sites")]
     hint = f"put all settings under `{TOP}`"
     problems = [Problem((str(key),), "unknown_key", "unknown top-level key", hint) for key in data if key != TOP]

@@ -9,7 +9,7 @@ from omega.b2 import files as key_files
 from omega.core import input_limits, limited_yaml
 from omega.core.input_limits import MAX_DEPTH, MAX_FILE_SIZE, MAX_NODES, MAX_PROJECT_FILES, MAX_SERVICES, MAX_VALUES
 from omega.site import file as site_file
-from rpiomega.apps import compose
+from rpiomega.apps import compose, inputs
 from rpiomega.errors import BadInput, NodeError
 from rpiomega.provision import admins
 from rpiomega.site import SiteError, dns_providers, load
@@ -48,12 +48,21 @@ def test_a_site_with_too_many_nodes_is_refused(tmp_path):
     (tmp_path / site_file.NAME).write_text(yaml.safe_dump({"rpiomega": {"nodes": nodes}}))
     with pytest.raises(SiteError, match=f"the limit of {MAX_NODES} nodes"):
         load(tmp_path / site_file.NAME)
+    with pytest.raises(ValueError, match=f"the limit of {MAX_NODES} nodes"):
+        site_file.read(str(tmp_path))
 
 
+MULTIPLYING = "V0=a\n" + "".join(f"V{n + 1}=${{V{n}}}$V{n}\n" for n in range(40))
 PROJECTS = {name: {"compose.yaml": SERVICE + text} for name, text in BEYOND.items()} | {
     "included": {"compose.yaml": "include: [a.yaml]", "a.yaml": BEYOND["multiplying aliases"]},
     ".env": {"compose.yaml": SERVICE, ".env": BEYOND["size"]},
     "env_file": {"compose.yaml": "services: {web: {image: a, env_file: a.env}}", "a.env": BEYOND["size"]},
+    "multiplying variables": {"compose.yaml": SERVICE, ".env": MULTIPLYING},
+    "multiplying variables in an env_file": {
+        "compose.yaml": "services: {web: {image: a, env_file: a.env}}",
+        "a.env": "A=a\n" + 'export A="$A\n$A"\n' * 40,
+    },
+    "a long variable in many places": {"compose.yaml": f"{SERVICE}x-a: {'$A ' * 1000}", ".env": "A=" + "a" * 500_000},
     "services": {"compose.yaml": yaml.safe_dump({"services": {f"s{n}": {} for n in range(MAX_SERVICES + 1)}})},
     "files": {
         "compose.yaml": yaml.safe_dump({"include": [f"{n}.yaml" for n in range(MAX_PROJECT_FILES)]}),
@@ -69,6 +78,12 @@ def test_a_project_beyond_a_limit_is_refused_before_compose_reads_it(tmp_path, m
         (tmp_path / name).write_text(text)
     with pytest.raises(BadInput, match="the limit of"):
         compose.load([tmp_path / "compose.yaml"], environment={})
+
+
+def test_variables_that_do_not_multiply_are_accepted(tmp_path):
+    (tmp_path / ".env").write_text(MULTIPLYING.replace("$", "$$") + "LIST=$LIST,a\n" * 500)
+    (tmp_path / "compose.yaml").write_text("  LIST: $LIST$LIST\n" * 100)
+    assert inputs.require_small_variables([tmp_path / ".env"], [tmp_path / "compose.yaml"]) is None
 
 
 def test_files_with_keys_and_tokens_are_limited_too(tmp_path):
