@@ -844,7 +844,7 @@ def test_a_cloud_node_joins_runs_only_what_asks_for_it_and_leaves(cluster):
     assert cluster.on(name, f"docker ps -aq --filter name={household.STACK}") == ""
     cluster.must("status")
     master = MASTER, cluster.lab.node_address(MASTER)
-    of_cluster = {f"{port}/tcp" for port in (2377, 4505, 4506, 5490, 7946, 8300, 8301, 8302)}
+    of_cluster = {f"{port}/tcp" for port in (2377, 4505, 4506, 5487, 5490, 7946, 8300, 8301, 8302)}
     assert port_scan.open_ports_from(cluster, name, "", *master) == of_cluster
     assert port_scan.open_ports_from(cluster, name, everywhere.SERVICE, *master) == set()
 
