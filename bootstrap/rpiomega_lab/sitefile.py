@@ -9,6 +9,7 @@ from typing import Any
 import yaml
 
 from omega.core import layout
+from rpiomega.backup.restic_program import DEBIAN_MIRROR, debian_mirror
 from rpiomega.provision import admins
 from rpiomega_lab import b2_container, cache, ingress, machine, registry
 from rpiomega_lab.engine import LabError
@@ -67,6 +68,8 @@ def write(
     for name, arch in lab.machines.items():
         if "docker" in repositories and arch in machine.foreign_architectures(lab):
             content["nodes"][name]["docker"] = {"source": "distribution"}  # the stand-in has only native packages
+    if debian_mirror() != DEBIAN_MIRROR:  # mmdebstrap adds the security archive only to its default mirror
+        content["upgrades"] = {"security": False}
     if lab.b2:
         content["b2"] = {"endpoint": b2_container.endpoint(lab)}
     if lab.ingress:
