@@ -62,8 +62,9 @@ base:
     - swarm
     - keepalived
     - names
-    - dashboard
     {% endif %}
+    {#- Also without a swarm: it records a revision, and a node without that one counts as behind. #}
+    - dashboard
     - catch_up
     - acme
     - backup

@@ -107,6 +107,14 @@ def test_a_node_has_caught_up_only_if_no_state_has_failed(
     assert record.peers == (["192.168.1.10"] if is_recorded else [])
 
 
+def test_the_highstate_without_a_swarm_has_each_state_that_records_a_topic(pillar, tmp_path, machine_grains):
+    opts = formula_minion.options(tmp_path)
+    site = {**SITE, "ingress": {}, "swarm": {"enabled": False}}
+    opts.update(id="pi2", grains={**machine_grains, "id": "pi2"}, pillar={"rpiomega": site, **pillar("pi2")})
+    functions = salt.loader.minion_mods(opts, utils=salt.loader.utils(opts))
+    assert {"firewall", "dashboard", "catch_up.applied"} <= set(functions["state.show_top"]()["base"])
+
+
 @pytest.mark.parametrize("node", ["pi1", "pi2"])
 def test_the_states_of_a_minion_record_each_topic_and_admit_former_nodes(pillar, tmp_path, machine_grains, node):
     revisions.write(revisions.Applied(addresses=["192.168.1.10", "192.168.1.11", "192.168.1.12"]))
