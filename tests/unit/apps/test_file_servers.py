@@ -19,6 +19,7 @@ def install(tmp_path, monkeypatch):
     folder.mkdir()
     real = {name: shutil.which(name) for name in ("testparm", "net")}
     monkeypatch.setenv("PATH", str(folder))
+    monkeypatch.setattr(file_servers, "SYSTEM_PROGRAMS", str(tmp_path / "sbin"))
 
     def install(name, script):
         (folder / name).write_text(f"#!/bin/sh\n{script.format_map(real)}\n")
@@ -65,3 +66,12 @@ def test_a_configuration_that_samba_cannot_read_is_not_taken_for_no_shares(samba
 def test_the_nfs_server_is_asked(install):
     install("exportfs", f"printf %s '{EXPORTS}'")
     assert file_servers.shares() == {"/srv/nfs/my films": "NFS", "/srv/nfs/scans": "NFS"}
+
+
+def test_the_servers_are_found_with_the_path_of_a_cron_job(samba, install, tmp_path):
+    samba.write_text("[media]\npath = /srv/media\n")
+    install("exportfs", "echo /srv/nfs '*(rw)'")
+    (tmp_path / "sbin").mkdir()
+    for name in ("smbd", "exportfs"):
+        (tmp_path / "bin" / name).rename(tmp_path / "sbin" / name)
+    assert file_servers.shares() == {"/srv/media": "Samba", "/srv/nfs": "NFS"}

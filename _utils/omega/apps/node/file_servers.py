@@ -10,15 +10,17 @@ from omega.core import mounts, process
 from omega.core.errors import Failure
 
 TIMEOUT = 30  # seconds
+SYSTEM_PROGRAMS = "/usr/sbin"  # has the servers, and is not in the PATH of a cron job
 
 
 def shares() -> dict[str, str]:
     """Return {shared directory: its server}. Raise Failure if an installed server does not say."""
     found: dict[str, str] = {}
-    if shutil.which("smbd"):
+    path = os.pathsep.join([os.environ.get("PATH", os.defpath), SYSTEM_PROGRAMS])
+    if shutil.which("smbd", path=path):
         found |= dict.fromkeys(_samba_shares(), "Samba")
-    if shutil.which("exportfs"):
-        found |= dict.fromkeys(_nfs_exports(), "NFS")
+    if exportfs := shutil.which("exportfs", path=path):
+        found |= dict.fromkeys(_nfs_exports(exportfs), "NFS")
     return found
 
 
@@ -41,8 +43,8 @@ def _without_variables(path: str) -> str:
     return os.path.dirname(fixed) if variable else os.path.normpath(path)
 
 
-def _nfs_exports() -> list[str]:
-    return [mounts.plain(path) for path in re.findall(r"(?m)^/\S*", _ask("exportfs", "-s"))]
+def _nfs_exports(exportfs: str) -> list[str]:
+    return [mounts.plain(path) for path in re.findall(r"(?m)^/\S*", _ask(exportfs, "-s"))]
 
 
 def _ask(*command: str) -> str:
