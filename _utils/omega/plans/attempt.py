@@ -11,9 +11,10 @@ from omega.apps.node.images import data_paths, image_versions, images
 from omega.apps.node.images.data_paths import ServiceImage
 from omega.apps.node.images.images import ImageFacts
 from omega.apps.records import history
-from omega.apps.records.record_store import DeploymentRecord
+from omega.apps.records.record_store import DeploymentRecord, StackRecord
 from omega.core import rfc3339
 from omega.core.errors import Failure
+from omega.plans import stack_volumes
 from omega.plans.base import Operation, Plan, Question
 from omega.plans.cluster import Cluster
 from omega.plans.operations import NOT_CHANGED, VERSION_FAILED, Release
@@ -113,6 +114,8 @@ def data_path_questions(
     old: DeploymentRecord, new: DeploymentRecord, known: Mapping[str, ImageFacts]
 ) -> list[Question]:
     """Return a question for each service whose new image would not find its data."""
+    if isinstance(old, StackRecord):  # what its tasks have in anonymous volumes is data too
+        old = stack_volumes.with_declared("", old, {image: facts.volumes for image, facts in known.items()}, None)
     questions = []
     for name in sorted(old.services.keys() & new.services.keys()):
         before = old.services[name]

@@ -8,7 +8,7 @@ import pytest
 from omega.apps.node import task_volumes
 from omega.apps.node.images import images
 from omega.apps.records.record_store import StackRecord
-from omega.plans import stack, stack_volumes
+from omega.plans import attempt, stack, stack_volumes
 
 DATA = "/var/lib/postgresql/data"
 VOLUME = "shop_db_var-lib-postgresql-data"
@@ -58,6 +58,20 @@ def test_an_image_gets_no_other_volume_of_the_stack():
 def test_an_image_that_cannot_be_read_keeps_its_volumes():
     previous = stack_volumes.with_declared("shop", record_of(), DECLARED, None)
     assert mounted(stack_volumes.with_declared("shop", record_of(), {}, previous)) == {DATA: VOLUME}
+
+
+@pytest.mark.parametrize(
+    ("volume", "service", "questions"),
+    [
+        ("/var/lib/postgresql", {}, 1),
+        (DATA, {}, 0),
+        ("/var/lib/postgresql", {"labels": {"rpiomega.data": "disposable"}}, 0),
+    ],
+)
+def test_an_image_that_moves_data_which_has_no_named_volume_yet_is_a_question(volume, service, questions):
+    known = {"postgres": images.ImageFacts([DATA], []), "postgres:18": images.ImageFacts([volume], [])}
+    new = record_of(image="postgres:18", **service)
+    assert len(attempt.data_path_questions(record_of(**service), new, known)) == questions
 
 
 class FakeCluster:
