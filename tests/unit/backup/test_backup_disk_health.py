@@ -113,6 +113,12 @@ def test_a_fault_of_the_disk_is_one_finding_and_hides_no_other(health, targets, 
     assert [f"{finding.severity} {finding.check}" for finding in findings] == expected
 
 
+@pytest.mark.parametrize("health", [DiskHealth("full"), DiskHealth("", GB, 20 * GB)])
+def test_a_full_disk_leads_to_the_kept_snapshots_which_no_retention_frees(health):
+    (finding,) = backup_targets.check(*cluster(health, disk=SAVED))
+    assert "rpiomega kept ls" in finding.hint
+
+
 @pytest.mark.parametrize(
     ("more", "has_copy"), [({}, False), ({"bucket": {"ok": False}}, False), ({"bucket": SAVED}, True)]
 )

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 _GUIDE = "`rpiomega help backup-disk when-the-disk-fails`"
 _REPAIR_HINT = f"on {{node}}: sudo dmesg | tail; then repair or replace the disk: {_GUIDE}"
-_SPACE_HINT = f"delete other files on it, or keep fewer backups: {_GUIDE}"
+_SPACE_HINT = f"delete other files on it or kept snapshots (`rpiomega kept ls`), or keep fewer backups: {_GUIDE}"
 # `DiskHealth.fault` -> its description and its hint
 _FAULTS = {
     "absent": ("is not mounted", "check its cable and power; then on {node}: sudo mount -a"),
