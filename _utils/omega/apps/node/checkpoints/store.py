@@ -75,8 +75,13 @@ def create(app: App, kind: str, reason: str, trees: list[Tree], version: str = "
 
 
 def _draft(app: App, kind: str, reason: str, trees: list[Tree]) -> Checkpoint:
-    points = [point for point in mounts.known("1") if any(within(tree.path, point) for tree in trees)]
+    points = mount_points_of(trees)
     return Checkpoint(app.name, _next_id(app), kind, "", time.time(), trees, reason=reason, mount_points=points)
+
+
+def mount_points_of(trees: list[Tree]) -> list[str]:
+    """Return the present `Checkpoint.mount_points`, by which an absent disk differs from an empty folder."""
+    return [point for point in mounts.known("1") if any(within(tree.path, point) for tree in trees)]
 
 
 def _create_folders(draft: Checkpoint, leaving: Collection[str] = ()) -> Checkpoint:
@@ -328,9 +333,14 @@ def _read(name: str) -> list[Checkpoint]:
     found = []
     for path in glob.glob(f"{naming.kept_of(name)}/*.json"):
         with contextlib.suppress(ValueError):  # damaged, or just deleted
-            fields = formats.CHECKPOINT.loads(files.read(path) or "", path)
-            found.append(_relocated(schema.decode(Checkpoint, fields, path)))
+            found.append(_relocated(parse(files.read(path) or "", path)))
     return sorted(found, key=lambda checkpoint: int(checkpoint.id))
+
+
+def parse(text: str, path: str) -> Checkpoint:
+    """Return the checkpoint in the text of a record. Raise ValueError if it is damaged, or NewerFormat."""
+    checkpoint: Checkpoint = schema.decode(Checkpoint, formats.CHECKPOINT.loads(text, path), path)
+    return checkpoint
 
 
 def _relocated(checkpoint: Checkpoint) -> Checkpoint:
