@@ -3,6 +3,7 @@
 import os
 import shlex
 import subprocess
+from dataclasses import asdict
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
@@ -13,11 +14,12 @@ from stored_formats import DIRS, NOW, VERSION, VERSION_ID
 
 from omega.apps.node import inspection, journal, runtime, storage
 from omega.apps.node.checkpoints import scope
+from omega.apps.node.checkpoints.model import COPY, Checkpoint
 from omega.apps.records import history, placement_history, record_store
 from omega.apps.records.record_store import AppRecord, DamagedRecord
 from omega.apps.records.source_store import read_summary
 from omega.backup import repositories
-from omega.core import files, layout, schema
+from omega.core import files, formats, layout, schema
 from omega.core.errors import Failure
 from omega.master.unattended import journal as unattended
 from omega.plans.cluster import Cluster, SiteFacts
@@ -126,7 +128,6 @@ def test_a_damaged_list_is_not_started_afresh(secrets, tmp_path, content):
 @pytest.mark.parametrize(
     "file",
     [
-        "/srv/rpiomega-data/blog.kept/1800000000.json",
         "/var/lib/rpiomega/releases/blog",
         "/var/lib/rpiomega/originals/blog.json",
         "/var/lib/rpiomega/backup/restores/front_db.json",
@@ -140,6 +141,16 @@ def test_a_node_reports_its_own_files(tmp_path, file):
     assert findings_of(tmp_path) == []
     path.write_text("")
     assert [file in finding.message for finding in findings_of(tmp_path)] == [True]
+
+
+@pytest.mark.parametrize("damage", [lambda _: "", lambda text: text.replace('"trees"', '"treer"')])
+def test_a_node_reports_each_record_that_its_list_of_kept_data_lacks(tmp_path, damage):
+    path = Path(f"{tmp_path}{layout.APP_DATA}/blog.kept/1800000000.json")
+    path.parent.mkdir(parents=True)
+    path.write_text(formats.CHECKPOINT.dumps(asdict(Checkpoint("blog", "1800000000", COPY, "", NOW, []))))
+    assert findings_of(tmp_path) == []
+    path.write_text(damage(path.read_text()))
+    assert [str(path) in finding.message for finding in findings_of(tmp_path)] == [True]
 
 
 def test_a_node_cannot_put_a_command_into_the_hint():

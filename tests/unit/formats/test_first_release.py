@@ -4,6 +4,7 @@ import json
 import subprocess
 import sys
 import tarfile
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -174,6 +175,28 @@ def test_the_next_apply_looks_again_only_while_a_disk_is_absent(node, monkeypatc
         monkeypatch.setattr(mounts, "expected", lambda: [f"{node.root}/photos"])
     first_release.adopt({})
     assert Path(first_release.NEEDS).exists() == is_absent
+
+
+def test_the_next_apply_looks_again_for_a_disk_that_is_mounted_by_hand(node):
+    app = runtime.App("blog")
+    photos = f"{node.root}/photos"
+    Path(app.version_file).write_text(replace(app.installed(), disks={photos: photos}).to_text())
+    first_release.adopt({})
+    assert Path(first_release.NEEDS).exists()
+
+
+def test_kept_data_stays_listed_while_a_disk_that_is_mounted_by_hand_is_absent(node):
+    disk = node.root / "usb"
+    (disk / "films.moved").mkdir(parents=True)
+    (disk / "films.moved/one.mkv").write_text("the only copy")
+    node.mounted.append(str(disk))
+    first_release.adopt({"cinema": [f"{disk}/films"]})
+    (listed,) = store.read_all("cinema")
+
+    node.mounted.remove(str(disk))
+    disk.rename(node.root / "unplugged")
+    store.expire()
+    assert store.read_all("cinema") == [listed]
 
 
 def test_the_history_offers_the_checkpoints(node, secrets):

@@ -16,7 +16,7 @@ import re
 import sys
 import time
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from omega.apps import naming
 from omega.apps.node import runtime
@@ -60,7 +60,9 @@ def adopt(host_data: Mapping[str, list[str]]) -> None:
     _adopt_dumps()
     _link_copies_of_stacks()
     os.sync()
-    if not any(runtime.absent_disk(path) for paths in roots.values() for path in [layout.APP_DATA, *paths]):
+    disks = {path: "" for paths in roots.values() for path in [layout.APP_DATA, *paths]}
+    disks |= {path: disk for version in runtime.versions() for path, disk in version.disks.items()}
+    if not any(runtime.absent_disk(path, disk) for path, disk in disks.items()):
         files.remove_tree(NEEDS)
 
 
@@ -155,7 +157,8 @@ def _create_checkpoint(app: str, reason: str, created: int, roots: list[str]) ->
     folders = {root: aside.folder_for(app, str(number), root) for root in roots}
     location = " and ".join(sorted(set(folders.values())))
     trees = [Tree(root) for root in roots]
-    checkpoint = store.write(Checkpoint(app, str(number), ASIDE, "", created, trees, location, reason, folders=folders))
+    checkpoint = Checkpoint(app, str(number), ASIDE, "", created, trees, location, reason, folders=folders)
+    checkpoint = store.write(replace(checkpoint, mount_points=store.mount_points_of(trees)))
     for folder in folders.values():
         aside.require_no_link(folder)
         os.makedirs(folder, 0o700, exist_ok=True)

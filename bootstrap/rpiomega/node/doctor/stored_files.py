@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Annotated
 
+from omega.apps.node.checkpoints import store
 from omega.apps.records import history, placement_history, record_store
 from omega.core import files, formats, layout
 from omega.core.errors import Failure
@@ -21,7 +22,6 @@ from rpiomega.node.board import Board
 RECORD, LIST, KEPT, JOURNAL = "record", "list", "kept", "journal"
 SafePath = Annotated[str, Matches("(/[A-Za-z0-9_][A-Za-z0-9_.-]*)*")]  # in a command that the owner copies
 _JSON_FILES = {
-    f"{layout.APP_DATA}/*.kept/*.json": KEPT,
     f"{layout.APP_RELEASES}/*": JOURNAL,
     f"{layout.ORIGINALS}/*.json": JOURNAL,
     f"{layout.BACKUP_STATE}/restores/*.json": JOURNAL,
@@ -47,6 +47,10 @@ def find(board: Board) -> list[DamagedFile]:
     found = list(_of_deployments(board.path(layout.SECRETS)))
     if board.live and _is_damaged(journal.read):
         found.append(DamagedFile(journal.PATH, LIST))
+    for path in sorted(glob.glob(board.path(f"{layout.APP_DATA}/*.kept/*.json"))):
+        text = files.read(path)
+        if text is not None and _is_damaged(store.parse, text, path):
+            found.append(DamagedFile(path, KEPT))
     for pattern, kind in _JSON_FILES.items():
         paths = sorted(glob.glob(board.path(pattern)))
         found += [DamagedFile(path, kind) for path in paths if not _is_json(path)]
@@ -78,7 +82,7 @@ def _is_damaged(read: Callable[..., object], *arguments: str) -> bool:
         read(*arguments)
     except formats.NewerFormat:
         return False
-    except Failure:
+    except (Failure, ValueError):
         return True
     return False
 
