@@ -157,7 +157,7 @@ def test_another_time_of_day_that_has_passed_already_reboots_nothing(node, wait)
 
 def test_taken_away_again_all_holds_and_nothing_of_it_goes_on(node):
     # The engine does not leave its disk unasked.
-    node.site(docker=options(node.lab)["docker"], consul={"snapshots": {"keep": 5}})
+    node.site(docker=options(node.lab)["docker"], consul={"snapshots": {"keep": 5}}, upgrades={"security": False})
     node.bootstrap()
     failed, _ = node.apply()
     assert failed == {}
