@@ -13,6 +13,7 @@ from omega.plans.cluster import Cluster
 from rpiomega.apps.proxy.route import Route
 
 WEB_PORTS = {"https": 443, "http": 80}
+REFUSALS = (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN)
 
 
 @dataclass(frozen=True)
@@ -57,9 +58,13 @@ def compare(route: Route, pairs: Sequence[tuple[PageAnswer, PageAnswer]]) -> str
     answered = [(proxy, app) for proxy, app in pairs if proxy.status]
     if not answered:
         return "the proxy does not answer a client at home"
-    if any(_is_same(route, proxy, app) for proxy, app in answered):
+    # A refusal on one scheme decides, whatever the other answers. A redirect to / only changes the scheme or the name.
+    refusals = [(proxy, app) for proxy, app in answered if proxy.status in REFUSALS]
+    pages = [(proxy, app) for proxy, app in answered if proxy.location != "/"]
+    decisive = refusals or pages or answered
+    if any(_is_same(route, proxy, app) for proxy, app in decisive):
         return ""
-    proxy, app = answered[0]
+    proxy, app = decisive[0]
     if route.users:
         return f"the proxy answers with status {proxy.status}, where its files ask for a login"
     if not app.status:

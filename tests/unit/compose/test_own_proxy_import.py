@@ -15,6 +15,7 @@ import pytest
 from omega.apps.node import proxy_probe
 from omega.apps.node.importing import survey
 from omega.core import small_files
+from rpiomega.actions import proxy_check
 from rpiomega.actions.deploy import listing, run
 from rpiomega.actions.importing.candidate import Candidate, OldHost
 from rpiomega.actions.importing.proxy import ProxyImport
@@ -123,6 +124,27 @@ def behind_nginx():
 def test_an_app_gets_a_name_only_if_the_running_proxy_gives_the_same(settle, answers, is_named):
     name = settle(behind_nginx(), **answers)["blog"]["x-ingress"]
     assert (name != "none") == is_named
+
+
+@pytest.mark.parametrize(
+    ("secure", "plain", "is_same"),
+    [
+        ((200, 200), (301, 301), True),
+        ((200, 200), (404, 200), True),
+        ((401, 401), (301, 401), True),
+        ((403, 200), (301, 301), False),
+        ((401, 404), (404, 404), False),
+        ((403, 404), (404, 404), False),
+    ],
+    ids=str,
+)
+def test_a_redirect_or_a_default_page_on_port_80_does_not_hide_a_login(secure, plain, is_same):
+    def answer(status):
+        return proxy_probe.PageAnswer(status, "/" if status == 301 else "")
+
+    route = SimpleNamespace(is_native=False, users=())
+    pairs = [(answer(proxy), answer(app)) for proxy, app in (secure, plain)]
+    assert (proxy_check.compare(route, pairs) == "") == is_same
 
 
 @pytest.mark.parametrize(("answer", "expected"), [(PAGE, {}), (CHALLENGE, WITHHELD)])
