@@ -105,6 +105,7 @@ def test_an_app_that_mounts_a_disk_cannot_touch_its_kept_data(site, app, data_di
     app.main["volumes"][-1] = "/mnt/storage:/media"
     app.deploy()
     (container,) = app.containers()
-    attack = "echo >/media/.rpiomega-kept/photos-1/only-copy; echo film >/media/film"
+    # The cover is writable, or an entry point's `chown -R /media` would fail.
+    attack = "cd /media/.rpiomega-kept; echo >photos-1/only-copy; echo >file && echo film >/media/film"
     site.master.run(f"docker exec {container['Id']} sh -c '{attack}'")
     assert site.master.run("cd /mnt/storage; cat .rpiomega-kept/photos-1/only-copy film").split() == ["photo", "film"]

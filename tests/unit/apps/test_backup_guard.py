@@ -79,7 +79,7 @@ def test_the_kept_data_of_each_disk_that_an_app_can_write_is_covered(set_mounts,
     services = {"web": {"volumes": [{"type": "bind", "target": "/m", **mount}]}}
     version = AppVersion({"name": "shop", "services": services, "volumes": volumes})
     added = kept_guard.with_covers(version).services["web"]["volumes"][1:]
-    assert [cover["target"] for cover in added if cover["read_only"]] == covers
+    assert [cover["target"] for cover in added] == covers
 
 
 @pytest.mark.parametrize("writable", [True, False])

@@ -34,19 +34,16 @@ def with_covers(version: AppVersion) -> AppVersion:
     folder = served_folder()
     if not folder:
         return version
+    # No tmpfs, with which `volumes_from` fails.
+    empty = f"{layout.APP_RUNTIME}/{version.name}/empty"
+    cover = {"type": "bind", "source": empty, "read_only": True, "bind": {"create_host_path": True}}
     services = {}
     for name, service in version.services.items():
         parents = [mount["target"] for mount in service["volumes"] if _can_cover(mount, folder)]
         targets = [os.path.join(parent, os.path.basename(folder)) for parent in parents]
-        covers = [cover(version.name, target) for target in targets]
+        covers = [{**cover, "target": target} for target in targets]
         services[name] = {**service, "volumes": [*service["volumes"], *covers]}
     return replace(version, compose={**version.compose, "services": services})
-
-
-def cover(app: str, target: str) -> dict[str, Any]:
-    """Return the mount that hides a directory of a container. It is no tmpfs, with which `volumes_from` fails."""
-    empty = f"{layout.APP_RUNTIME}/{app}/empty"
-    return {"type": "bind", "source": empty, "target": target, "read_only": True, "bind": {"create_host_path": True}}
 
 
 def problems(

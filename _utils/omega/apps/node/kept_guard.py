@@ -1,8 +1,8 @@
 """
 Keeps an app that mounts a whole disk away from the kept data of all apps, which is at the top of that disk.
 
-An empty read-only mount covers that folder, as in `backup_guard`. To mount the folder itself takes the permission for
-root access: see `omega.apps.mounts`.
+An empty directory covers that folder, as in `backup_guard`. To mount the folder itself takes the permission for root
+access: see `omega.apps.mounts`.
 """
 
 from __future__ import annotations
@@ -14,7 +14,6 @@ from typing import Any
 
 from omega.apps import mounts as app_mounts
 from omega.apps import naming
-from omega.apps.node import backup_guard
 from omega.apps.version import AppVersion
 from omega.core import layout, mounts, service_data
 from omega.core.service_data import within
@@ -29,9 +28,15 @@ def with_covers(version: AppVersion) -> AppVersion:
     for name, service in version.services.items():
         targets = {target for mount in service["volumes"] for target in _targets(version, mount)}
         targets -= {mount["target"] for mount in service["volumes"]}
-        covers = [backup_guard.cover(version.name, target) for target in sorted(targets)]
+        covers = [_cover(version.name, target) for target in sorted(targets)]
         services[name] = {**service, "volumes": [*service["volumes"], *covers]}
     return replace(version, compose={**version.compose, "services": services})
+
+
+def _cover(app: str, target: str) -> dict[str, Any]:
+    """It is writable, because many images run `chown -R` on their data, and end if that fails."""
+    source = f"{layout.APP_RUNTIME}/{app}/kept-cover"
+    return {"type": "bind", "source": source, "target": target, "bind": {"create_host_path": True}}
 
 
 def _targets(version: AppVersion, mount: dict[str, Any]) -> list[str]:
