@@ -31,8 +31,7 @@ wifi.package:
 {#- A reload keeps the connection. #}
 wifi.network_manager:
   cmd.run:
-    - name: systemctl reload NetworkManager
-    - onlyif: systemctl is-active --quiet NetworkManager
+    - name: if systemctl is-active --quiet NetworkManager; then systemctl reload NetworkManager; fi
     - onchanges:
       - file: wifi.config
 {% endif %}
@@ -41,8 +40,10 @@ wifi.network_manager:
 {% set interface = radio.split('/')[-2] %}
 wifi.power_save.{{ interface }}:
   cmd.run:
-    - name: iw dev {{ interface }} set power_save off
-    - onlyif: iw dev {{ interface }} get power_save | grep -qw on
+    - name: >-
+        if iw dev {{ interface }} get power_save | grep -qw on;
+        then iw dev {{ interface }} set power_save off && echo changed=yes; fi
+    - stateful: True
     - require:
       - pkg: wifi.package
 {% endfor %}

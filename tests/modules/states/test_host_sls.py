@@ -418,7 +418,7 @@ def test_wifi_power_saving_is_switched_off_now_and_at_each_boot(minion, program,
     assert "wifi.powersave=2" in config.read_text().splitlines()
 
     (chunk,) = [chunk for chunk in modules["state.show_low_sls"]("wifi") if "power_save" in chunk["__id__"]]
-    runs = [modules["state.single"]("cmd.run", chunk["name"], onlyif=chunk["onlyif"]) for _ in range(2)]
+    runs = [modules["state.single"]("cmd.run", chunk["name"], stateful=chunk["stateful"]) for _ in range(2)]
     assert [bool(result["changes"]) for run in runs for result in run.values()] == [True, False]
     assert setting.read_text() == "off\n"
 
