@@ -128,4 +128,8 @@ def test_f38_a_pillar_override_grants_no_extra_secrets(load_pillar, tmp_path):
     secrets = tmp_path / "secrets"
     plain = load_pillar(worker, site, secrets)
     assert "management_token" not in str(plain)
-    assert load_pillar(worker, site, secrets, sent) == plain
+    overridden = load_pillar(worker, site, secrets, sent)
+    for pillar in (plain, overridden):
+        for revision in pillar["rpiomega_revisions"].values():
+            del revision["time"]  # of the request
+    assert overridden == plain

@@ -166,13 +166,14 @@ def test_a_stolen_master_is_restored_without_salts_keys_and_then_rotates_the_oth
 ):
     session.site, written = site(managers=3), []
     monkeypatch.setattr(live, "write", lambda _node, files, resume: written.extend(files) or len(files))
-    for method in ("evict", "rotate_consul", "rotate_swarm"):
+    for method in ("evict", "rotate_consul", "rotate_swarm", "rotate_pull_password"):
         monkeypatch.setattr(run.Eviction, f"_{method}", cluster.record(method))
     files = [MasterFile(path, "file") for path in (content.PRIVATE_KEY, f"{content.MINION_KEYS}/m", content.CONSUL_CA)]
     run_phases(session, run.Replacement(session, run.ReplaceRequest("m", compromised=True), files).phases())
     assert [item.path for item in written] == [content.CONSUL_CA]
     assert cluster.of("m").count("bootstrap") == 2, "the other nodes get the new master key"
-    assert cluster.of("m")[-6:] == ["services", "evict", "rotate_consul", "rotate_swarm", TOOLS, "finish"]
+    rotations = ["rotate_consul", "rotate_swarm", "rotate_pull_password"]
+    assert cluster.of("m")[-7:] == ["services", "evict", *rotations, TOOLS, "finish"]
 
 
 def test_a_dry_run_of_replace_changes_nothing(cluster, session):

@@ -83,7 +83,7 @@ class Home:
         monkeypatch.setattr(apply, "bootstrap_phase", lambda *_, **__: Phase("", self._bootstrap))
         monkeypatch.setattr(apply, "accept_phase", lambda *_: Phase("", lambda: None))
         monkeypatch.setattr(formula, "find", lambda: None)
-        monkeypatch.setattr(records, "read", lambda session: {APP: self.record})
+        monkeypatch.setattr(records, "read", lambda *_: {APP: self.record})
         monkeypatch.setattr(lock, "hold", lambda *_: nullcontext())
         monkeypatch.setattr(known_hosts, "add_address", lambda *_: None)
         monkeypatch.setattr(Locator, "locate", lambda locator, node, log=None: self._locate(locator._pool, node))
