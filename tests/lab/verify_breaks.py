@@ -24,6 +24,7 @@ FAKE = (
 REAL = f"real() {{{{ mv {KEPT}/$1 /usr/bin/$1; }}}}; real"
 ZRAM = "/etc/systemd/zram-generator.conf"
 UPDATES, LATER = "/etc/apt/apt.conf.d/60rpiomega-upgrades", "/etc/apt/apt.conf.d/99rpiomega-red"
+DEBIAN_UPDATES = "/etc/apt/apt.conf.d/50unattended-upgrades"  # also names the security archive
 PERIODIC = "APT::Periodic::Unattended-Upgrade"
 DROP_IN = "/etc/systemd/system/docker.service.d"
 IMAGE_UNITS = "rpiomega-supervisor-image.timer rpiomega-supervisor-image.service"
@@ -195,8 +196,8 @@ BREAKS = {
             "unattended_upgrades_does_not_reboot",
             "updates_run_in_the_nodes_time_slot",
         ],
-        f"mv {UPDATES} {KEPT}/updates",
-        f"mv {KEPT}/updates {UPDATES}",
+        f"mv {UPDATES} {KEPT}/updates; mv {DEBIAN_UPDATES} {KEPT}/debian",
+        f"mv {KEPT}/updates {UPDATES}; mv {KEPT}/debian {DEBIAN_UPDATES}",
     ),
     "anybody's updates of Docker": Break(["docker_and_salt_are_excluded_from_updates"], **gone(UPDATES)),
     "updates that go on": Break(
