@@ -70,6 +70,7 @@ def check_name_of_films(cluster):
 
 def test_the_new_command_reads_the_old_cluster_and_asks_for_an_apply(new):
     assert "formula-older" in str(findings(new))
+    new.must("ca", "--out", str(new.lab.ca_file))
     assert replica(new)["standby"]
     assert len(answer(new, "history", FILMS)) >= 2
     refused = new.rpiomega("restart", household.APP)
