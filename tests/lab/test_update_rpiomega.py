@@ -173,9 +173,11 @@ def test_the_old_replica_takes_the_app_over(new):
         client.stop()
 
 
-def test_the_old_backup_restores_the_whole_cluster(old, new):
+def test_the_old_backup_restores_the_whole_cluster(old, new, commit):
     new.new_cards(*new.names)
     new.forget_host_keys(*new.names)
+    if commit == FIRST:  # no backup has the library, and its app does not start without it
+        remote.run_everywhere(new.lab, f"sudo mkdir {LIBRARY} && echo film | sudo tee {LIBRARY}/one.mkv")
     new.must("restore", "cluster", "--from", old.kit, "--at", old.backed_up, *new.admin_key, timeout=3000)
     new.expect_the_writes_of_the_backup()
     household.check(new.lab)
