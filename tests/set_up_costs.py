@@ -1,7 +1,7 @@
 """Counts the runs of apt-get and the reloads of systemd during `rpiomega up`, from a node's own logs."""
 
 MAX_APT_RUNS = 2  # one update, and one installation
-MAX_RELOADS = 10  # up to four are for apt's two timers, which only the lab's image has masked
+MAX_RELOADS = 5
 # Run this on the node before `up`. apt's history has only the runs that change a package, so a hook adds the updates.
 START_COUNTING = """
 echo 'APT::Update::Pre-Invoke {"echo Commandline: update >> /var/log/apt/history.log";};' > /etc/apt/apt.conf.d/99count
