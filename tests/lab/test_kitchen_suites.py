@@ -56,8 +56,12 @@ def converge(container, suite, site_file, folder):
     """Apply the suite's states as kitchen-salt does; return their results."""
     options = lay_out(suite, folder)
     shutil.copy(site_file, folder / "srv/pillar/site.sls")
-    subprocess.run(["docker", "cp", "--quiet", f"{folder}/.", f"{container.id}:{CONTAINER_ROOT}"], check=True)
-    highstate = f"salt-call --config-dir={CONTAINER_ROOT}/etc/salt --out=json --out-file=/root/results state.highstate"
+    # `docker cp` cannot write to the board's /tmp, which is in memory.
+    subprocess.run(["docker", "cp", "--quiet", f"{folder}/.", f"{container.id}:/root/kitchen"], check=True)
+    engine.run(container, f"mv /root/kitchen {CONTAINER_ROOT}")
+    highstate = (
+        f"salt-call --local --config-dir={CONTAINER_ROOT}/etc/salt --out=json --out-file=/root/results state.highstate"
+    )
     print(engine.run(container, f"{options['pre_salt_command']} && {highstate}", False, APPLY_TIMEOUT))
     return json.loads(engine.run(container, "cat /root/results"))["local"]
 
