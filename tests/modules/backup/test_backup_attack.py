@@ -15,6 +15,7 @@ from backup_master import client, init
 from click.testing import CliRunner
 
 from omega.core.errors import Failure
+from omega.core.polling import until_clear
 from omega.repository import errors, fingerprint, restic
 from rpiomega.backup import kit, phrase
 from rpiomega.commands import cli
@@ -184,7 +185,8 @@ def test_a_kit_is_verified_from_its_content_alone(cluster, tmp_path, monkeypatch
     # from standard input
     again = cluster.command(monkeypatch, "kit", "--check", "-", given=file.read_text())
     assert again.exit_code == 0, again.output
-    assert not list(pathlib.Path("/dev/shm").glob("rpiomega-kit.*"))
+    # A test in another process may be using a kit just now.
+    assert not until_clear(lambda: list(pathlib.Path("/dev/shm").glob("rpiomega-kit.*")), 60)
 
 
 def test_a_kit_from_before_a_rotation_is_refused(service, cluster, tmp_path, monkeypatch):
