@@ -23,7 +23,10 @@ mkdir -p /usr/lib/systemd/journald.conf.d
 printf '[Journal]\\nStorage=volatile\\n' > /usr/lib/systemd/journald.conf.d/40-rpi-volatile-storage.conf
 journalctl --relinquish-var && systemctl restart systemd-journald
 """
-NO_SALT_DAEMONS = "systemctl disable --now salt-minion salt-master && rm -rf /etc/rpiomega/secrets /srv/rpiomega"
+NO_SALT_DAEMONS = (
+    "systemctl disable --now salt-minion salt-master"
+    " && rm -rf /etc/rpiomega/secrets /srv/rpiomega /etc/salt/minion.d/rpiomega.conf"
+)
 
 
 def prepare(lab, node, suite):
