@@ -32,7 +32,7 @@ def with_answers(
             continue
         if path in answers:
             decided[path] = answers[path]
-        elif not old or path not in old.read_only_paths():  # what was out of the backups does not slip in
+        elif not old or path not in old.read_only_paths():  # what was out of the backups stays out
             decided[path] = _ask(cluster, version.name, path)
     return replace(version, read_only_backups=decided)
 

@@ -199,7 +199,7 @@ def _source(mount: list[str]) -> str:
 
 
 def _add_definitions(running: Settings, planned: Settings, container: Container, model: Section) -> None:
-    """Add the networks and volumes that Compose would create anew. Docker chooses the addresses that nobody names."""
+    """Add the networks and volumes that Compose would create again. Docker chooses the addresses that nobody names."""
     for network in model["networks"].values():
         name = network["name"]
         if not network.get("external") and name in container.networks:
