@@ -62,6 +62,7 @@ def apps_start_after_a_boot(cluster, node):
         pass
     has_ended = "systemctl show rpiomega-autostart -P ExecMainExitTimestamp"
     cluster.wait("the decision about its apps", lambda: cluster.on(node, has_ended).strip())
+    assert "was removed from the cluster" in cluster.on(node, "journalctl -b -u rpiomega-autostart")
     return bool(cluster.on(node, f"docker ps -q --filter label=com.docker.compose.project={household.APP}"))
 
 

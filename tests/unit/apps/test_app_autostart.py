@@ -1,6 +1,8 @@
 """An app starts without a supervisor on the node where it belongs, and nowhere else."""
 
 import socket
+import subprocess
+import sys
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -236,3 +238,23 @@ def test_a_manager_publishes_the_data_labels_but_nothing_without_a_leader(boot):
     boot.swarm_nodes = None
     assignment.publish()
     assert boot.keys == {consul_agent.DATA_HOLDERS: {naming.label_of("shop"): "pi2"}}
+
+
+def test_the_program_can_ask_its_peers_for_as_long_as_an_app_needs_it():
+    """In a process of its own: Python starts no pool of threads after the main thread has ended."""
+    script = """
+import threading
+from omega.apps.node import autostart, runtime
+from omega.core import revisions
+
+def look_after(_app):
+    threading.main_thread().join(0.5)
+    print(revisions.ask_peers(revisions.Applied(peers=["peer"])))
+
+revisions._ask = str
+runtime.app_names = lambda: ["shop"]
+autostart.look_after = look_after
+autostart.main()
+"""
+    done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=False, timeout=60)
+    assert (done.stdout, done.stderr) == ("['peer']\n", "")

@@ -97,8 +97,11 @@ def _run(name: str) -> None:
 def main() -> None:
     """Run until no app needs this module. Each has a thread, since one may wait for its disk."""
     logging.basicConfig(format="%(message)s", level=logging.INFO)
-    for name in runtime.app_names():
-        threading.Thread(target=_run, args=(name,)).start()
+    threads = [threading.Thread(target=_run, args=(name,)) for name in runtime.app_names()]
+    for thread in threads:
+        thread.start()
+    for thread in threads:  # once the main thread has ended, Python refuses the threads that ask the peers
+        thread.join()
 
 
 if __name__ == "__main__":
