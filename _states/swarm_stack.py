@@ -32,7 +32,8 @@ def stack(
     files define are reverted.
 
     A service with a local volume or a writable bind mount must name the node that has its data, with the constraint
-    `node.hostname == NODE`. A stopped service with `restart_policy: on-failure` is restarted.
+    `node.hostname == NODE`. A stopped service with `restart_policy: on-failure` is restarted. A service that does
+    not mount a `VOLUME` of its image is neither created nor changed. New read-only host paths are backed up.
 
     A service runs only on nodes that `swarm.nodes_managed` has labelled, and on remote nodes only if it has the label
     `rpiomega.remote: allow`, or a constraint that selects them. A service that waits for an unavailable remote node is

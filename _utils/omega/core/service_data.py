@@ -31,6 +31,8 @@ PREFIXES = {VOLUME: "rpiomega.volume.", BIND: "rpiomega.bind."}
 HERE, MISSING = "here", "missing"
 
 NETWORK_FILE_SYSTEMS = ("nfs", "nfs4", "cifs", "smb3", "9p", "ceph", "glusterfs", "sshfs", "davfs")
+# FUSE file systems are local (mergerfs, ntfs-3g, gocryptfs) unless they are listed here.
+_REMOTE_FUSE = ("rclone", "s3fs", "gcsfuse", "goofys", "juicefs", "ceph-fuse", "curlftpfs", "smbnetfs")
 MEMORY_FILE_SYSTEMS = ("tmpfs", "ramfs")
 # Paths that belong to each node's system. _SYSTEM_FOLDERS match exactly: /etc/pihole and /var/www are data.
 _SYSTEM_FOLDERS = ("/", "/etc", "/var", "/var/lib", "/var/log", "/lib", "/usr/lib")
@@ -247,6 +249,11 @@ def missing_hint(data: Data, node: str) -> str:
         f"`rpiomega restore volume {data.source} --node {node}`, or to start empty, on {node}: `sudo {create}`; its "
         "services start within 5 minutes, or at the next apply"
     )
+
+
+def is_share(kind: str) -> bool:
+    """Return whether a type in the mount table stores its data on another machine."""
+    return kind.removeprefix("fuse.") in (*NETWORK_FILE_SYSTEMS, *_REMOTE_FUSE)
 
 
 def within(path: str, folder: str) -> bool:

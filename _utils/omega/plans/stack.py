@@ -10,7 +10,7 @@ from typing import Any
 from omega.apps.records.record_store import StackRecord
 from omega.core.node_list import node_list
 from omega.core.service_data import BIND, VOLUME
-from omega.plans import stack_volumes
+from omega.plans import read_only, stack_volumes
 from omega.plans.cluster import Cluster
 from omega.plans.deploy import ReportBackup, RequestBackup
 from omega.plans.endpoints import Endpoints
@@ -27,7 +27,10 @@ def deploy_stack(cluster: Cluster, name: str, record: StackRecord) -> None:
     else:
         declared = stack_volumes.read_declared(cluster, [record])
         previous = None
+        if name in cluster.placement.swarm.stacks:
+            record = stack_volumes.preserve_running(cluster, name, record, declared, is_deployed=False)
     record = stack_volumes.with_declared(name, record, declared, previous)
+    record = read_only.stack_with_answers(cluster, record, previous)
     for warning in stack_volumes.warnings(name, record, declared):
         cluster.warn(warning)
     hint = "Unless the deployment was complete, the manager rolls it back: `rpiomega ps` shows the result."

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import copy
-import os
 import re
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
@@ -59,11 +58,15 @@ def warnings(name: str, record: StackRecord, declared: Declared) -> list[str]:
     return lines
 
 
-def preserve_running(cluster: Cluster, name: str, record: StackRecord, declared: Declared) -> StackRecord:
+def preserve_running(
+    cluster: Cluster, name: str, record: StackRecord, declared: Declared, is_deployed: bool = True
+) -> StackRecord:
     """
     Keep the data that the tasks of a deployed record have in anonymous volumes, and return the record with it.
 
     That record is deployed at once, so that a version that fails later returns to one that has the data.
+
+    :param is_deployed: False if the tasks are of a stack without a record, which this one is about to replace
     """
     compose = copy.deepcopy(record.compose)
     moves = []
@@ -87,9 +90,15 @@ def preserve_running(cluster: Cluster, name: str, record: StackRecord, declared:
     if moves and not cluster.dry_run:
         for node, service_name, volumes in moves:
             cluster.call(node, task_volumes.preserve, name, service_name, volumes)
-        # Without waiting: another service may be unhealthy, and a rollback would leave the volumes again.
-        cluster.deploy_services(name, preserved, wait=False)
+        if is_deployed:
+            # Without waiting: another service may be unhealthy, and a rollback would leave the volumes again.
+            cluster.deploy_services(name, preserved, wait=False)
     return preserved
+
+
+def owner_labels(service: Service) -> dict[str, str]:
+    """Like `service_data.owner_labels`, for a service of a Compose file."""
+    return {**_deploy(service).get("labels", {}), **service.get("labels", {})}
 
 
 def _deploy(service: Service) -> dict[str, Any]:
@@ -102,11 +111,8 @@ def _has_one_task_per_node(service: Service) -> bool:
 
 
 def _unmounted(service: Service, paths: Iterable[str]) -> list[str]:
-    """Return those of the container paths that have no mount, and that the owner has not labelled as exempt."""
-    mounted = {os.path.normpath(compose_file.unescaped(mount["target"])) for mount in service.get("volumes", [])}
-    labels = {**_deploy(service).get("labels", {}), **service.get("labels", {})}
-    others = {os.path.normpath(os.path.join("/", path)) for path in paths} - mounted
-    return sorted(path for path in others if not service_data.exemption(labels, "", path))
+    mounted = [compose_file.unescaped(mount["target"]) for mount in service.get("volumes", [])]
+    return task_volumes.unmounted(paths, mounted, owner_labels(service))
 
 
 def _add_volumes(name: str, compose: dict[str, Any], key: str, targets: Collection[str]) -> dict[str, str]:

@@ -171,6 +171,15 @@ class Engine:
         """
         return self._call(f"listing the {kind}", getattr(self.api, kind), filters=filters or {}, **more)
 
+    def image_config(self, image: str) -> dict[str, Any] | None:
+        """Return the `Config` of one of this node's images; None if it has no such image."""
+        try:
+            return dict(self._call(f"inspect image {image}", self.api.inspect_image, image)["Config"] or {})
+        except SwarmError as error:
+            if error.kind not in ("not_found", "api"):  # "api": an invalid name, which the deployment reports
+                raise
+            return None
+
     def network_id(self, name: str) -> str | None:
         """Return the ID of the swarm-scoped network `name`, or None if it does not exist."""
         try:

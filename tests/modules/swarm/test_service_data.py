@@ -28,6 +28,7 @@ from omega.services import view
 from omega.swarm import network_mtu, overlay_mtu, probe
 from omega.swarm.api import Engine, SwarmError
 from omega.swarm.record import SwarmStore
+from omega.swarm.stack.run import StackDeployment
 from rpiomega.node.steps import services
 
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(bool(missing()), reason=missing() or "runs")]
@@ -176,6 +177,7 @@ def test_a_running_task_keeps_the_data_in_its_images_volume(swarm, monkeypatch):
         daemon.client().api.import_image_from_data(tiny_image.root(), "declares", "1", changes=["VOLUME /state"])
     on_a_worker = {"placement": {"constraints": ["node.role == worker"]}}
     old = StackRecord(0, 0, compose=compose(db={"image": "declares:1", "deploy": on_a_worker}))
+    monkeypatch.setattr(StackDeployment, "is_recorded", True)  # from files, the state would refuse it
     swarm.deploy("v", old.compose)
     (node,) = swarm.nodes("v_db")
     cluster = DirectCluster(swarm, monkeypatch)

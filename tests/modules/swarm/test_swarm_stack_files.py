@@ -303,6 +303,5 @@ def test_passwords_in_arguments_labels_and_volumes_are_masked_in_changes(site, m
         shown = str(result)
         assert result["result"] is None
         assert not [word for word in (PASSWORD, PASSWORD[::-1]) if word in shown]
-        assert "username=you,password=[hidden]" in shown
-        assert "'back'" in shown
+        assert "ContainerSpec.Labels.tier" in shown
     assert minion.state("swarm.stack_absent", "web", timeout=120)["result"] is True

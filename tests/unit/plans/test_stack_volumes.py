@@ -78,10 +78,10 @@ class FakeCluster:
     """Records what `deploy_stack` does. The service's task runs on pi2, with an anonymous volume unless it has one."""
 
     manager = "pi1"
-    placement = SimpleNamespace(node_name={"id2": "pi2"}.get)
     site = SimpleNamespace(addresses={}, ingress="")
 
-    def __init__(self, record, is_readable, dry_run=False):
+    def __init__(self, record, is_readable, dry_run=False, stacks=()):
+        self.placement = SimpleNamespace(node_name={"id2": "pi2"}.get, swarm=SimpleNamespace(stacks=stacks))
         self.record = record
         self.facts = {"postgres": images.ImageFacts([DATA], [])} if is_readable else {}
         self.dry_run = dry_run
@@ -95,7 +95,7 @@ class FakeCluster:
         return {images.inspect: self.facts, task_volumes.find_nodes: ["id2"]}[function]
 
     def query_all(self, nodes, function, *args):
-        return {node: [] if mounted(self.record) else [DATA] for node in nodes}
+        return {node: [] if self.record and mounted(self.record) else [DATA] for node in nodes}
 
     def call(self, node, function, *args):
         self.events.append((node, function, args))
@@ -121,8 +121,9 @@ PINNED = ({"placement": {"constraints": ["node.hostname == pi2"]}}, {DATA: VOLUM
         (FakeCluster(record_of(), True), [MOVE, (*PINNED, False), (*PINNED, True)]),
         (FakeCluster(record_of(), False), [MOVE, (*PINNED, False), (*PINNED, True)]),
         (FakeCluster(record_of(), True, dry_run=True), [(*PINNED, True)]),
+        (FakeCluster(None, True, stacks=["shop"]), [MOVE, (*PINNED, True)]),
     ],
-    ids=["new", "new, unreadable image", "running", "running, unreadable image", "dry run"],
+    ids=["new", "new, unreadable image", "running", "running, unreadable image", "dry run", "without a record"],
 )
 def test_present_data_is_moved_and_recorded_before_a_version_that_may_fail(cluster, events):
     stack.deploy_stack(cluster, "shop", record_of())

@@ -78,6 +78,24 @@ def test_an_empty_value_that_is_a_setting_is_a_change(change, path):
     assert diff.service_differences(changed, changed, {}) == {}
 
 
+@pytest.mark.parametrize(
+    "part",
+    [
+        {"Args": ["mysqld", "-ptulip"]},
+        {"Command": ["redis-server", "--requirepass", "tulip"]},
+        {"Healthcheck": {"Test": ["CMD-SHELL", "mysqladmin ping -ptulip"]}},
+        {"Labels": {"homepage.widget.key": "tulip"}},
+        {"Mounts": [{"Target": "/x", "VolumeOptions": {"DriverConfig": {"Options": {"o": "credential=tulip"}}}}]},
+    ],
+)
+def test_a_change_names_free_text_without_showing_it(part):
+    changed = spec()
+    changed["TaskTemplate"]["ContainerSpec"] |= part
+    for old, new in ((spec(), changed), (changed, spec())):
+        shown = str(diff.service_differences(old, new, {}))
+        assert (next(iter(part)) in shown, "tulip" in shown) == (True, False)
+
+
 def test_a_service_that_was_removed_meanwhile_is_all_new():
     assert "TaskTemplate.ContainerSpec.Image" in diff.service_differences({}, spec(), {})
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+from collections.abc import Iterable, Mapping
 from urllib.parse import quote
 
 from omega.apps.node import runtime
@@ -11,6 +12,12 @@ from omega.apps.node.importing.survey import AbsolutePath
 from omega.core import dockerd, service_data
 from omega.core.errors import Refused
 from omega.core.schema import Name
+
+
+def unmounted(paths: Iterable[str], mounted: Iterable[str], labels: Mapping[str, str]) -> list[str]:
+    """Return those of the container paths that are not `mounted`, and that the owner has not labelled as exempt."""
+    others = {os.path.normpath(os.path.join("/", path)) for path in paths} - set(map(os.path.normpath, mounted))
+    return sorted(path for path in others if not service_data.exemption(labels, "", path))
 
 
 def find_nodes(service: str) -> list[Name]:

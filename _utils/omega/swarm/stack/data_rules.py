@@ -13,8 +13,8 @@ from dataclasses import dataclass
 from typing import Any
 
 from omega.apps.records import record_store
-from omega.core import constraints, dockerd, remote_placement, service_data
-from omega.core.service_data import ANONYMOUS, DISPOSABLE, LABEL, SHARED, Data
+from omega.core import constraints, dockerd, read_only_backups, remote_placement, service_data
+from omega.core.service_data import ANONYMOUS, BIND, DISPOSABLE, LABEL, SHARED, Data
 from omega.site import nodes as site_nodes
 from omega.swarm.api import SwarmError
 
@@ -117,6 +117,21 @@ def with_container_labels(spec: Spec) -> Spec:
     container = spec["TaskTemplate"]["ContainerSpec"]
     container["Labels"] = {**(container.get("Labels") or {}), **labels}
     return spec
+
+
+def with_read_only_backups(spec: Spec, deployed: Spec) -> Spec:
+    """Return a spec whose new read-only paths are saved. `deployed`: the service's present spec, or {}."""
+    answers = read_only_backups.of_labels(service_data.owner_labels(deployed))
+    decided = read_only_backups.decide(_read_only_paths(spec), answers, _read_only_paths(deployed), lambda _: True)
+    spec = copy.deepcopy(spec)
+    container = spec["TaskTemplate"]["ContainerSpec"]
+    container["Labels"] = {**(container.get("Labels") or {}), **read_only_backups.to_labels(decided)}
+    return spec
+
+
+def _read_only_paths(spec: Spec) -> list[str]:
+    paths = [mount.source for mount in service_data.local_mounts(spec) if mount.kind == BIND and mount.read_only]
+    return list(filter(service_data.may_hold_read_only_data, paths))
 
 
 def check_label(spec: Spec) -> None:

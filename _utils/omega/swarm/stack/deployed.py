@@ -65,6 +65,8 @@ class RecordDeployment(StackDeployment):
     :ivar modified: whether `deploy` has begun to change the swarm
     """
 
+    is_recorded = True
+
     def __init__(
         self,
         engine: Engine,

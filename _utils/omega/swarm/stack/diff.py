@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from omega.core import dockerd
 from omega.core.constraints import constraints_of
-from omega.core.mask import HIDDEN, masked
+from omega.core.mask import HIDDEN
 from omega.swarm import maintenance
 from omega.swarm.api import Engine, SwarmError
 
@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 _SORTED = ("Aliases", "CapabilityAdd", "CapabilityDrop", "Env", "Hosts")
 # Mappings with user-defined keys, in which an empty value is significant: the label `caddy.file_server: ""`.
 _USER_MAPPINGS = ("Labels", "Sysctls", "Options", "DriverOpts")
+# The parts of a spec with the owner's own text, which may have a password in any form.
+_FREE_TEXT = ("Args", "Command", "Test", *_USER_MAPPINGS)
 # {part of a spec: the keys for which 0 or false differs from an absent value}
 _SIGNIFICANT_ZERO = {"ContainerSpec": {"StopGracePeriod", "Init"}, "RestartPolicy": {"Delay"}}
 
@@ -113,7 +115,7 @@ def service_differences(
     current: dict[str, Any], sent: dict[str, Any], networks: dict[str, str], in_maintenance: Collection[str] = ()
 ) -> dict[str, dict[str, Any]]:
     """
-    Return {path: {"old": .., "new": ..}} of two service specs; environment values and passwords are hidden.
+    Return {path: {"old": .., "new": ..}} of two service specs; environment values and free text are hidden.
 
     :param current: decoded spec as the engine returns it
     :param sent: decoded spec as the CLI sends it
@@ -126,8 +128,18 @@ def service_differences(
     for path, before, after in _walk(old, new):
         if path[-1] == "Env":
             before, after = (_names_of_changed(env, other) for env, other in ((before, after), (after, before)))
-        differences[".".join(path)] = {"old": masked(before, path[-1]), "new": masked(after, path[-1])}
+        key = next((part for part in path if part in _FREE_TEXT), "")
+        differences[".".join(path)] = {"old": _shown(before, key), "new": _shown(after, key)}
     return differences
+
+
+def _shown(value: Any, key: str = "") -> Any:
+    """Return a part of a spec for Salt's job cache."""
+    if key in _FREE_TEXT and value is not None:
+        return HIDDEN
+    if isinstance(value, dict):
+        return {name: _shown(item, name) for name, item in value.items()}
+    return [_shown(item) for item in value] if isinstance(value, list) else value
 
 
 def _names_of_changed(env: list[str] | None, other: list[str] | None) -> list[str]:
@@ -169,7 +181,7 @@ def planned(mutations: list[Mutation], engine: Engine) -> dict[str, dict[str, An
                     "compose file",
                 )
             if (item.body.get("Labels") or {}) != (before.get("Labels") or {}):
-                differences[name] = {"Labels": {"old": before.get("Labels"), "new": item.body.get("Labels")}}
+                differences[name] = {"Labels": {"old": HIDDEN, "new": HIDDEN}}
     return differences
 
 

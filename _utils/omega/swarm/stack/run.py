@@ -26,6 +26,7 @@ from omega.swarm.record import PREFIX, SwarmStore
 from omega.swarm.stack import check, data_rules, diff, files, route_networks, routing
 from omega.swarm.stack.command import StackCommand
 from omega.swarm.stack.data_guard import DataGuard
+from omega.swarm.stack.image_volumes import ImageVolumes
 from omega.swarm.stack.tasks import Convergence, restart_stopped
 from omega.swarm.waits import reconnecting, retried
 
@@ -184,6 +185,8 @@ class StackOperation:
 class StackDeployment(StackOperation):
     """One run of `swarm.stack`."""
 
+    is_recorded = False  # `rpiomega deploy` has already provided for its images' volumes and its read-only paths
+
     def __init__(
         self,
         engine: Engine,
@@ -202,6 +205,7 @@ class StackDeployment(StackOperation):
         self.wait = options.pop("wait", True)
         self._command = StackCommand(name, **options)
         self._guard = DataGuard(engine, store, peers, self._site)
+        self._image_volumes = ImageVolumes(engine)
         self._mutations: list[Mutation] = []
         self._deployed_specs: dict[str | None, dict[str, Any]] = {}
         self._idle: list[str] = []
@@ -277,7 +281,7 @@ class StackDeployment(StackOperation):
         self._require_ingress(self._routing, specs)
         try:
             services = self.engine.services()
-            self._deployed_specs = {service["Spec"]["Name"]: service["Spec"] for service in services}
+            self._remember_specs(services)
             for identity, ports in check.moved_ports(self._mutations, services).items():
                 self.engine.update_service(identity, without_ports(ports))
             self._guard.set_labels()
@@ -289,11 +293,20 @@ class StackDeployment(StackOperation):
             raise SwarmError(error.kind, f"{error}{partial}") from None
         self.changes = planned
 
+    def _remember_specs(self, services: list[dict[str, Any]]) -> None:
+        self._deployed_specs = {service["Spec"]["Name"]: service["Spec"] for service in services}
+
+    def _is_from_files(self, spec: dict[str, Any]) -> bool:
+        """Return whether a service comes straight from the owner's compose files."""
+        return not self.is_recorded and spec["Name"] != routing.SERVICE
+
     def _adapted(self, spec: dict[str, Any]) -> dict[str, Any]:
         if spec["Name"] == routing.SERVICE:
             spec = route_networks.with_current(spec, self.engine)
         else:
             spec = without_raw_sockets(self._routing.routed(spec))
+        if self._is_from_files(spec):
+            spec = data_rules.with_read_only_backups(spec, self._deployed_specs.get(spec["Name"], {}))
         spec = data_rules.with_named_volumes(spec)
         spec = data_rules.with_container_labels(spec)
         return confinement.confined(spec, self.remote)
@@ -351,16 +364,22 @@ class StackDeployment(StackOperation):
         # After the dry run, in which the Docker CLI has validated the files' structure.
         extensions = routing.read_extensions(self.name, self._command.files.paths)
         self._routing = routing.Routing(self.name, extensions, self._site)
+        deployed = self.engine.services()
+        self._remember_specs(deployed)
         for item in services:
             item.body = self._adapted(item.body)
         if self._routing.enabled:
-            self._routing.check([item.body for item in services], self.engine.services())
+            self._routing.check([item.body for item in services], deployed)
         self._warn(self._routing.warnings)
         self._guard.check([item.body for item in services])
         for item in services:
             item.body = self._guard.guarded(item.body)
         self._warn(warnings)
-        return self._command.redact(diff.planned(self._mutations, self.engine))
+        changes = diff.planned(self._mutations, self.engine)
+        for spec in filter(self._is_from_files, self._specs()):
+            name = spec["Name"]
+            self._warn(self._image_volumes.check(spec, name in self._deployed_specs, f"service {name}" in changes))
+        return self._command.redact(changes)
 
     def _data_changes(self) -> dict[str, dict[str, Any]]:
         """Return the data labels that the last dry run's services still need."""
