@@ -50,9 +50,9 @@ def ext_pillar(minion_id, pillar, secrets=layout.SECRETS, masters_site="", archi
     :param masters_site: for masterless runs, the path of a master's site file; the run is refused if this file exists
     :param archives: a directory in ``file_roots`` that the master can write to, for `omega.core.package`
     :return: ``rpiomega_secrets``, ``rpiomega_package`` (a `PackageVersion`), ``rpiomega_revisions`` (a `Revision` for
-        each topic) and ``rpiomega_deputy`` (the monitoring node's deputy, or ""); ``{}`` for an unknown minion. With
-        remote nodes in the tunnel also ``rpiomega`` (their addresses) and ``rpiomega_wireguard`` (the minion's
-        configuration)
+        each topic), ``rpiomega_master_key`` (the `MasterKey` that has signed them) and ``rpiomega_deputy`` (the
+        monitoring node's deputy, or ""); ``{}`` for an unknown minion. With remote nodes in the tunnel also
+        ``rpiomega`` (their addresses) and ``rpiomega_wireguard`` (the minion's configuration)
     :raises SaltRenderError: the site file is missing or invalid (one line per problem), or the node was evicted
     """
     if masters_site and os.path.exists(masters_site):
@@ -81,7 +81,7 @@ def ext_pillar(minion_id, pillar, secrets=layout.SECRETS, masters_site="", archi
     result = {
         "rpiomega_secrets": _node_secrets(site, minion_id, secrets),
         "rpiomega_package": dataclasses.asdict(version),
-        "rpiomega_revisions": _revisions(site, secrets, version),
+        **_revisions(site, secrets, version),
         "rpiomega_deputy": site_nodes.monitoring_deputy(site),
     }
     if connected:
@@ -120,7 +120,7 @@ def _node_secrets(site, minion_id, secrets):
 
 
 def _revisions(site, secrets, version):
-    """Return {topic: its `Revision` as a dict}, which is the same for all nodes."""
+    """Return the pillar's keys for `omega.core.revisions`, which are the same for all nodes."""
     store = secrets_store.Store(secrets)
     key = store.revision_key()
     hand_written = [os.path.join(secrets, name) for name in ("b2", "monitoring")]
@@ -132,7 +132,11 @@ def _revisions(site, secrets, version):
         revisions.PAGE: digests.of_page(site, page_secrets, key),
         revisions.MEMBERS: digests.of_members(site, os.path.join(__opts__["pki_dir"], "minions")),
     }
-    return {topic: dataclasses.asdict(revision) for topic, revision in topics.items()}
+    signed, master_key = digests.signed(topics, os.path.join(__opts__["pki_dir"], "master.pem"))
+    return {
+        "rpiomega_revisions": {topic: dataclasses.asdict(revision) for topic, revision in signed.items()},
+        "rpiomega_master_key": dataclasses.asdict(master_key),
+    }
 
 
 def _load_site(folder):

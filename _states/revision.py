@@ -11,7 +11,9 @@ def recorded(name):
     """
     Record that this node has applied the pillar's revision of a topic.
 
-    An apply that the node has started by itself counts only if no state has failed: nobody reads its result.
+    ``states`` also records whether any state has failed, which `rpiomega status` reports. If the node has started
+    such an apply by itself, it stays behind and tries again, up to `revisions.MAX_FAILURES` times. Otherwise it records
+    the revision all the same: the nodes that were off learn of it in no other way.
 
     :param name: the topic: ``states``, ``page`` or ``members``
     :return: a state result without changes, because the record is no part of the node's configuration
@@ -23,20 +25,23 @@ def recorded(name):
             - name: states
             - order: last
     """
-    has_failed = any(state["result"] is False for state in __running__.values())
-    if __opts__["test"] or (has_failed and __pillar__.get(salt_pillar.CATCHING_UP)):
+    if __opts__["test"]:
         return {"name": name, "result": True, "changes": {}, "comment": f"this run records no revision of {name}"}
-    return _record(name)
+    return _record(name, any(state["result"] is False for state in __running__.values()))
 
 
 @files.disk_errors_returned  # not on `recorded`: Salt would give `__running__` to the decorator's module
-def _record(name):
-    old = revisions.read()
-    new = old.with_revision(name, revisions.Revision(**__pillar__["rpiomega_revisions"][name]))
-    new = _with_nodes(new, salt_pillar.site(__pillar__), __opts__["id"])
-    if new != old:
-        revisions.write(new)
-    return {"name": name, "result": True, "changes": {}, "comment": f"the revision of {name} is recorded"}
+def _record(name, has_failed):
+    record = _with_nodes(revisions.read(), salt_pillar.site(__pillar__), __opts__["id"])
+    record = dataclasses.replace(record, master_key=revisions.MasterKey(**__pillar__["rpiomega_master_key"]))
+    will_retry = False
+    if name == revisions.STATES:
+        record = dataclasses.replace(record, failures=record.failures + 1 if has_failed else 0)
+        will_retry = __pillar__.get(salt_pillar.CATCHING_UP) and 0 < record.failures < revisions.MAX_FAILURES
+    if not will_retry:
+        record = record.with_revision(name, revisions.Revision(**__pillar__["rpiomega_revisions"][name]))
+    revisions.write(record)
+    return {"name": name, "result": True, "changes": {}, "comment": f"this apply of {name} is recorded"}
 
 
 def _with_nodes(record, site, own_name):

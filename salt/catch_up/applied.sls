@@ -4,4 +4,6 @@ catch_up.applied:
   revision.recorded:
     - name: states
     - order: last
+    {#- Salt adds this, in ten-thousandths, to the order: so it also sees the results of other `last` states. #}
+    - name_order: 9999
 {% endif %}

@@ -88,6 +88,16 @@ dashboard.packages:
     - cache_valid_time: 900
     - aggregate: True
 
+{#- The page keeps the password that it has. #}
+{% set problem = pillar.get('rpiomega_secrets', {}).get('dashboard', {}).get('problem') %}
+{% if problem %}
+dashboard.password:
+  test.fail_without_changes:
+    - comment: {{ problem | json }}
+    - require_in:
+      - file: dashboard.secrets
+{% endif %}
+
 dashboard.secrets:
   file.managed:
     - names:

@@ -18,6 +18,9 @@ upgrades.clean.files:
       - {{ omega.upgrades.config }}
       - /etc/systemd/system/apt-daily-upgrade.timer.d/rpiomega.conf
       - /etc/systemd/system/apt-daily-upgrade.service.d/rpiomega.conf
+      - /etc/systemd/system/apt-daily.service.d/rpiomega.conf
+      - /var/lib/apt/periodic/update-stamp.rpiomega-failed
+      - /var/lib/apt/periodic/upgrade-stamp.rpiomega-failed
       - /etc/systemd/system/rpiomega-reboot.timer
       - /etc/systemd/system/rpiomega-reboot.service
       - /usr/local/lib/rpiomega/unattended-apt.conf

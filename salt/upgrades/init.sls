@@ -28,6 +28,14 @@ include:
 {% set stop = 'systemctl stop ' ~ updates ~ '; mkdir -p /var/lib/systemd/timers; touch /var/lib/systemd/timers/stamp-' ~ updates %}
 {% set conffiles = '/usr/local/lib/rpiomega/unattended-apt.conf' %}
 {% set unit = '/etc/systemd/system/apt-daily-upgrade.service.d/rpiomega.conf' %}
+{% set lists_unit = '/etc/systemd/system/apt-daily.service.d/rpiomega.conf' %}
+{#- apt's daily jobs exit with 0 after a failure, but renew their stamp only after a success. A stamp that is older than
+    `days` calendar days leaves a marker for omega.core.security_updates, with the time of the first failure. #}
+{% set stamps = '/var/lib/apt/periodic' %}
+{% macro mark_failure(stamp, days) -%}
+/bin/sh -c 'cd {{ stamps }}; if find {{ stamp }} -daystart -mtime -{{ days }} | grep -q .; {# -#}
+then rm -f {{ stamp }}.rpiomega-failed; else : >> {{ stamp }}.rpiomega-failed; fi'
+{%- endmacro %}
 {% set reboot = {'at': time_of_day(begins + upgrades.gap // 2), 'probe': '/usr/local/lib/rpiomega/can-reboot'} %}
 
 {#- Written before the package is installed, because its first run must already skip the held packages. -#}
@@ -85,6 +93,8 @@ upgrades.conffiles:
     - contents: |
         // Written by rpiomega: apt-daily-upgrade.service keeps configuration files that the owner has edited.
         Dpkg::Options { "--force-confdef"; "--force-confold"; };
+        // For apt-daily.service, an archive that cannot be reached is an error.
+        APT::Update::Error-Mode "any";
 
 {#- needrestart, which Ubuntu has, would restart containerd and the apps' units after the update of a library. #}
 upgrades.conffiles.unit:
@@ -96,6 +106,20 @@ upgrades.conffiles.unit:
         [Service]
         Environment=APT_CONFIG={{ conffiles }}
         Environment=NEEDRESTART_SUSPEND=1
+        ExecStopPost={{ mark_failure('upgrade-stamp', 1) }}
+    - require:
+      - file: upgrades.conffiles
+
+{#- With old package lists, every upgrade succeeds and installs nothing. A short outage of a mirror is no failure. #}
+upgrades.lists.unit:
+  file.managed:
+    - name: {{ lists_unit }}
+    - makedirs: True
+    - contents: |
+        # Written by rpiomega from `upgrades` of the site file.
+        [Service]
+        Environment=APT_CONFIG={{ conffiles }}
+        ExecStopPost={{ mark_failure('update-stamp', 3) }}
     - require:
       - file: upgrades.conffiles
 
@@ -113,6 +137,7 @@ upgrades.{{ timer }}:
       - service: upgrades.{{ timer }}.unmasked
       - cmd: upgrades.overdue
       - file: upgrades.conffiles.unit
+      - file: upgrades.lists.unit
 {% endfor %}
 
 upgrades.time.in_force:
@@ -127,7 +152,13 @@ upgrades.time:
 
 upgrades.conffiles:
   file.absent:
-    - names: {{ [unit, conffiles] | json }}
+    - names: {{ [lists_unit, unit, conffiles] | json }}
+
+upgrades.failures:
+  file.absent:
+    - names:
+      - {{ stamps }}/update-stamp.rpiomega-failed
+      - {{ stamps }}/upgrade-stamp.rpiomega-failed
 
 upgrades.timer:
   cmd.run:

@@ -22,6 +22,9 @@ wifi.config:
 
 {% set radios = salt['file.find'](wifi.interfaces ~ '/*/wireless', maxdepth=0) %}
 {% if radios %}
+include:
+  - packages.dpkg
+
 wifi.package:
   pkg.installed:
     - name: iw

@@ -189,6 +189,18 @@ BREAKS = {
     "journal without that limit": Break(
         ["the_journal_has_the_configured_size_limit"], site={"journal": {"max_use": "7M"}}
     ),
+    "no catching up": Break(
+        ["the_node_catches_up_after_an_absence"],
+        "systemctl stop rpiomega-catch-up.timer",
+        "systemctl start rpiomega-catch-up.timer",
+    ),
+    "no answer for returning nodes": Break(
+        ["returning_nodes_are_told_what_was_applied"],
+        "systemctl stop rpiomega-revisions.socket",
+        "systemctl start rpiomega-revisions.socket",
+        at=FIRST,
+        seen=FIRST,
+    ),
     "no updates": Break(
         [
             "updates_come_from_security_archives_only",

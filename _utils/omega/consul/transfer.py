@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import base64
 import json
+import logging
 import os
 
-from omega.consul.client import Client
+from omega.consul.client import Client, ConsulError
 from omega.core import files, layout
 
 FILE = os.path.basename(layout.CONSUL_EXPORT)  # in the master's Consul secrets, from the export until the import
+log = logging.getLogger(__name__)
 
 
 def export_keys(client: Client, folder: str) -> None:
@@ -34,5 +36,11 @@ def import_keys(client: Client, folder: str) -> None:
     if text is None:
         return
     for item in json.loads(text):
-        client.put_cas(item["Key"], base64.b64decode(item["Value"] or ""), 0, item["Flags"])
+        try:
+            client.put_cas(item["Key"], base64.b64decode(item["Value"] or ""), 0, item["Flags"])
+        except ConsulError as error:
+            if error.kind != "bad_request":
+                raise
+            # Any node can store a key such as `service/../a` in a transaction. It must not block the new cluster.
+            log.warning("The key %r is not copied to the new Consul: %s", item["Key"], error)
     files.remove(path)

@@ -3,13 +3,16 @@ What each node has applied, so that one that was off learns what it has missed, 
 
 A node records a revision of each topic when its states have installed it. The master and the managers send their record
 to whoever connects to PORT (salt/catch_up). That needs no credential and no quorum, because those of a returning node
-may be revoked. So an answer is not authenticated, and never grants or installs anything.
+may be revoked. The Salt master signs each revision with its own key, which outlasts the eviction of any other node,
+unlike Consul's CA. An answer counts only for its signed revisions, and one that is replayed is older than the truth.
 """
 
 from __future__ import annotations
 
+import hashlib
 import json
 import socket
+import time
 from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass, field, replace
@@ -27,14 +30,43 @@ STATES = "states"
 PAGE = "page"  # who may see the dashboard
 MEMBERS = "members"  # a digest of each node's board
 SHARED = "*"
+MAX_FAILURES = 8  # of a node's own applies in a row; with their pauses, they take an hour
+SHA256_DIGEST_INFO = bytes.fromhex("3031300d060960864801650304020105000420")  # RFC 8017, 9.2
 
 
 @dataclass(frozen=True)
 class Revision:
-    """The digests of a topic, and the master's time when the node received them."""
+    """The digests of a topic, the master's time when the node received them, and its signature in hexadecimal."""
 
     time: Timestamp = 0.0
     digests: dict[str, str] = field(default_factory=dict)
+    signature: str = ""
+
+    def signed_text(self, topic: str) -> bytes:
+        """Return what the master signs. Its first words set it apart from Salt's own messages."""
+        return json.dumps(["rpiomega revision", topic, float(self.time), self.digests], sort_keys=True).encode()
+
+
+@dataclass(frozen=True)
+class MasterKey:
+    """The Salt master's public RSA key, as hexadecimal numbers."""
+
+    modulus: str = "0"
+    exponent: str = "0"
+
+    def has_signed(self, topic: str, revision: Revision) -> bool:
+        """
+        Return whether a revision has this key's signature. Raise ValueError if a number is malformed.
+
+        The system's Python has no library for this. As in RFC 8017, 8.2.2, the padding is compared, never parsed.
+        """
+        modulus = int(self.modulus, 16)
+        signature = int(revision.signature, 16)
+        if not 0 < signature < modulus:
+            return False
+        suffix = b"\0" + SHA256_DIGEST_INFO + hashlib.sha256(revision.signed_text(topic)).digest()
+        expected = b"\0\1" + suffix.rjust((modulus.bit_length() + 7) // 8 - 2, b"\xff")
+        return pow(signature, int(self.exponent, 16), modulus) == int.from_bytes(expected, "big")
 
 
 @dataclass(frozen=True)
@@ -44,6 +76,7 @@ class Applied:
 
     :param peers: the addresses of the master and the managers, without the node's own
     :param addresses: of all nodes that it has known; the firewall admits them to PORT
+    :param failures: how many of its last highstates in a row had a state that failed
     """
 
     node: Name = ""
@@ -51,15 +84,15 @@ class Applied:
     peers: list[Ipv4Address] = field(default_factory=list)
     addresses: list[Ipv4Address] = field(default_factory=list)
     revisions: dict[str, Revision] = field(default_factory=dict)
+    master_key: MasterKey = field(default_factory=MasterKey)
+    failures: int = 0
 
     def of(self, topic: str) -> Revision:
         """Return the revision of a topic; an empty one if the node has none."""
         return self.revisions.get(topic, Revision())
 
     def with_revision(self, topic: str, revision: Revision) -> Applied:
-        """Return the record after an apply of a topic. The same digests keep their time."""
-        if revision.digests == self.of(topic).digests:
-            return self
+        """Return the record after an apply of a topic. Also the same digests get the new time: they may be back."""
         return replace(self, revisions={**self.revisions, topic: revision})
 
 
@@ -99,17 +132,31 @@ def write(record: Applied) -> None:
 
 
 def ask_peers(own: Applied) -> list[Applied]:
-    """Return the records of those of a node's peers that answer."""
+    """Return the names and the signed revisions of those of a node's peers that answer with any."""
     with ThreadPoolExecutor() as pool:
-        return [record for record in pool.map(_ask, own.peers) if record]
+        return [record for record in pool.map(lambda address: _ask(address, own.master_key), own.peers) if record]
 
 
-def _ask(address: str) -> Applied | None:
+def _ask(address: str, key: MasterKey) -> Applied | None:
     try:
-        with socket.create_connection((address, PORT), TIMEOUT) as connection, connection.makefile("rb") as answer:
-            return _parse(answer.readline(MAX_BYTES).decode())
+        record = _parse(_receive(address).decode())
+        known = [topic for topic in (STATES, PAGE, MEMBERS) if record.of(topic).signature]
+        signed = {topic: record.of(topic) for topic in known if key.has_signed(topic, record.of(topic))}
     except (OSError, ValueError, RecursionError):
         return None
+    return Applied(record.node, revisions=signed) if signed else None
+
+
+def _receive(address: str) -> bytes:
+    """Return what a peer sends in time. Apps and the dashboard wait for this, however slowly it sends."""
+    answer = b""
+    with socket.create_connection((address, PORT), TIMEOUT) as connection:
+        deadline = time.monotonic() + TIMEOUT
+        while block := connection.recv(MAX_BYTES):
+            answer += block
+            if answer.endswith(b"\n") or len(answer) > MAX_BYTES or time.monotonic() > deadline:
+                break
+    return answer
 
 
 def _parse(text: str) -> Applied:

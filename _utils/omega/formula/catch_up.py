@@ -48,9 +48,9 @@ def apply_keys() -> None:
 
 
 def apply_states() -> None:
-    """If the node has just returned, apply the highstate until it is no longer behind."""
+    """If the node has just returned, apply the highstate until it is no longer behind, or has failed too often."""
     pause = FIRST_PAUSE
-    while True:
+    for _ in range(revisions.MAX_FAILURES):
         own = revisions.read()
         peers = revisions.ask_peers(own)
         # A new board of the master answers only once it is restored.

@@ -2,18 +2,26 @@
 
 from __future__ import annotations
 
+import dataclasses
 import hashlib
 import hmac
 import json
 import os
+import stat
 import time
-from typing import Any
+from typing import Any, cast
+
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import padding, rsa
 
 from omega.core import files, package, revisions
-from omega.core.revisions import Revision
+from omega.core.revisions import MasterKey, Revision
 from omega.site import nodes as site_nodes
 
 MACHINE_ID = "/etc/machine-id"
+BLOCK_BYTES = 1 << 20
+# Path -> (what `os.stat` said, digest). The master's workers keep this module between two pillars.
+_file_digests: dict[str, tuple[tuple[int, ...], str]] = {}
 
 
 def of_states(site: dict[str, Any], version: package.PackageVersion, folders: list[str], key: bytes) -> Revision:
@@ -49,6 +57,25 @@ def of_members(site: dict[str, Any], accepted_keys: str) -> Revision:
     return _revision(digests)
 
 
+def signed(topics: dict[str, Revision], private_key: str) -> tuple[dict[str, Revision], MasterKey]:
+    """Sign revisions with the key at the path `private_key`, and return them with its public part.
+
+    A masterless run has no key, and gets no signatures.
+    """
+    pem = files.read(private_key)
+    if pem is None:
+        return topics, MasterKey()
+    # Salt has validated this key, which takes a board seconds.
+    loaded = serialization.load_pem_private_key(pem.encode(), None, unsafe_skip_rsa_key_validation=True)
+    key = cast(rsa.RSAPrivateKey, loaded)
+    result = {}
+    for topic, revision in topics.items():
+        signature = key.sign(revision.signed_text(topic), padding.PKCS1v15(), hashes.SHA256())
+        result[topic] = dataclasses.replace(revision, signature=signature.hex())
+    public = key.public_key().public_numbers()
+    return result, MasterKey(hex(public.n), hex(public.e))
+
+
 def state_folders(formula: str) -> list[str]:
     """Return the folders of the formula's states, without the links to its modules."""
     return sorted(
@@ -63,10 +90,36 @@ def _revision(digests: dict[str, str]) -> Revision:
 
 
 def _folder_digest(folder: str) -> str:
+    digests = {}
+    for parent, folders, names in os.walk(folder, followlinks=True):
+        folders[:] = [name for name in folders if name not in (".git", "__pycache__")]
+        for name in names:
+            if not name.endswith(".swp"):
+                path = os.path.join(parent, name)
+                digests[path.removeprefix(folder)] = _file_digest(path).encode()
+    return package.digest(digests)
+
+
+def _file_digest(path: str) -> str:
+    """Return the digest of a file's content, which is read only if the file has changed."""
     try:
-        return package.digest(package.read_tree(folder))
+        status = os.stat(path)
+        if not stat.S_ISREG(status.st_mode):
+            return ""
+        version = (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns)
+        if path not in _file_digests or _file_digests[path][0] != version:
+            _file_digests[path] = (version, _read_digest(path))
     except OSError as error:  # the state that needs the file reports it; an error here would stop all states
-        return str(error)
+        return f"error {error.errno}"
+    return _file_digests[path][1]
+
+
+def _read_digest(path: str) -> str:
+    digest = hashlib.sha256()
+    with open(path, "rb") as file:
+        while block := file.read(BLOCK_BYTES):
+            digest.update(block)
+    return digest.hexdigest()
 
 
 def _keyed(key: bytes, value: object) -> str:

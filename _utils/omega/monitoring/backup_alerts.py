@@ -1,5 +1,5 @@
 """
-The alerts about backups and drills on a single board without Prometheus (``monitoring.history: false``).
+The alerts about backups, drills and apt on a single board without Prometheus (``monitoring.history: false``).
 
 They have the metrics, names and receivers of their twins in salt/alerts/files/rules.yml.jinja. Standard library only.
 """
@@ -12,6 +12,7 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
+from omega.core import security_updates
 from omega.monitoring import alertmanager
 from omega.monitoring.alertmanager import Alert
 from omega.monitoring.settings import BackupAlertSettings
@@ -19,6 +20,7 @@ from omega.monitoring.settings import BackupAlertSettings
 HEARTBEAT_LIFETIME = 120.0  # seconds, like all times here
 OVERDUE_PENDING = 7200.0  # a node that was off starts its missed backup or drill within an hour of its boot
 BACKUP_SUCCESS, DRILL_SUCCESS = "backup_last_success_timestamp_seconds", "drill_last_success_timestamp_seconds"
+UPDATES_FAILED = "security_updates_failed_timestamp_seconds"
 _SAMPLE = re.compile(r"^rpiomega_(\w+)\{\} (\S+)$", re.MULTILINE)
 
 
@@ -50,6 +52,9 @@ RULES = {
     "DrillOverdue": BackupRule(
         "The restore drill of {node} is overdue", "rpiomega backup drill", DRILL_SUCCESS, OVERDUE_PENDING
     ),
+    "SecurityUpdatesFailed": BackupRule(
+        "The security updates of {node} have failed", f"on the board, {security_updates.HINT}", UPDATES_FAILED
+    ),
 }
 
 
@@ -65,6 +70,7 @@ def failing_rules(metrics: dict[str, float], watched: float) -> list[str]:
         "BackupDiskFailed": metrics.get("backup_disk_failed") or metrics.get("backup_missed_disk"),
         "BackupsVanished": metrics.get("backup_vanished_snapshots"),
         "DrillFailed": metrics.get("drill_failed"),
+        "SecurityUpdatesFailed": metrics.get(UPDATES_FAILED),
     }
     has_cause = holds["BackupFailed"] or holds["BackupDiskFailed"]
     if "backup_max_age_seconds" in metrics and not has_cause:

@@ -23,7 +23,18 @@ from omega.apps import naming
 from omega.apps.node import inspection, journal, oom_kills, replicas
 from omega.apps.node.placement import MAINTENANCE_LABEL
 from omega.apps.state import FAILING
-from omega.core import constraints, consul_agent, dockerd, formats, local_api, mounts, quorum, throttling, urls
+from omega.core import (
+    constraints,
+    consul_agent,
+    dockerd,
+    formats,
+    local_api,
+    mounts,
+    quorum,
+    security_updates,
+    throttling,
+    urls,
+)
 from omega.monitoring import watchdog
 from omega.monitoring.certificates import expiries
 from omega.monitoring.settings import MonitoringSettings, read_settings
@@ -37,6 +48,7 @@ MAX_LABEL_LENGTH = 100
 SYS = Path("/sys")
 BACKUP_STATE = Path("/var/lib/rpiomega/backup/state.json")
 REBOOT_REQUIRED = Path("/run/reboot-required")
+APT_STAMPS = Path(security_updates.STAMPS)
 DOCKER_PID_FILE = Path(dockerd.PID_FILE)
 SERF_ALIVE = 1  # hashicorp/serf, MemberStatus
 SECTOR_BYTES = 512
@@ -100,6 +112,12 @@ def system(settings: MonitoringSettings) -> Iterator[Sample]:
         disk = device.parent if (device / "partition").exists() else device
         # Field 7 is the number of sectors written (the kernel's Documentation/block/stat.rst).
         yield "root_written_bytes_total", {}, int((disk / "stat").read_text().split()[6]) * SECTOR_BYTES
+
+
+def updates(settings: MonitoringSettings) -> Iterator[Sample]:
+    """Yield since when apt's security updates fail, if they do."""
+    if since := security_updates.failing_since(APT_STAMPS):
+        yield "security_updates_failed_timestamp_seconds", {}, since
 
 
 def backups(settings: MonitoringSettings) -> Iterator[Sample]:
@@ -266,7 +284,7 @@ def series(name: str, labels: dict[str, str]) -> str:
 
 def collect(settings: MonitoringSettings) -> tuple[str, dict[str, str]]:
     """Return the content of the text file, and {source: error message} of the sources that failed."""
-    sources = [power, system, backups, backup_disk, certificates, apps, memory]
+    sources = [power, system, updates, backups, backup_disk, certificates, apps, memory]
     if settings.manager:
         sources += [consul, swarm, replication]
     values = {}

@@ -200,6 +200,7 @@ def test_each_fault_of_a_running_node_starts_and_ends_once(history):
     history.set("pi4", "rpiomega_backup_failed", 1, fault)
     history.set("pi4", "rpiomega_drill_failed", 1, (6, 17))  # a consequence of the broken key
     history.set("pi3", "rpiomega_drill_failed", 1, fault)
+    history.set("pi3", "rpiomega_security_updates_failed_timestamp_seconds", 1, fault)
     history.set("pi2", "node_textfile_mtime_seconds", None, fault, file=f"{silence.TEXT_DIR}/rpiomega.prom")
     history.margin(0, fault)
     history.service("traefik", 2, fault, desired=3)
@@ -211,6 +212,7 @@ def test_each_fault_of_a_running_node_starts_and_ends_once(history):
     lasting = ["Overheating node=pi3", "UnderVoltage node=pi3"]
     ended = ["DiskFull node=pi4", "ReadOnly node=pi4", "BackupFailed node=pi4", "DrillFailed node=pi3"]
     ended += ["MetricsMissing node=pi2", "QuorumAtRisk", "ServiceDegraded service=traefik", "CertificateExpiring"]
+    ended.append("SecurityUpdatesFailed node=pi3")
     history.expect(25, lasting + ended, {25: lasting})
 
 

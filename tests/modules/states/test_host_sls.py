@@ -3,12 +3,14 @@
 Uses Salt's renderer and compiler with the master's pillar. Only single files are written, to temporary directories.
 """
 
+import datetime
 import fcntl
 import ipaddress
 import itertools
 import os
 import pathlib
 import re
+import shlex
 import shutil
 import subprocess
 
@@ -17,6 +19,7 @@ import salt.config
 import salt.loader
 from public_keys import public_key
 
+from omega.core import security_updates
 from omega.network import address_ranges, wireguard
 
 ROOT = pathlib.Path(__file__).resolve().parents[3]
@@ -127,6 +130,30 @@ def test_updates_keep_edited_configuration_files_and_manual_apt_still_prompts(re
     gone = render("upgrades", "pi1", upgrades={"security": False})["upgrades.conffiles"]
     assert gone["fun"] == "absent"
     assert gone["name"] in (found["upgrades.conffiles.unit"]["name"], path)
+
+
+@pytest.mark.parametrize(
+    ("state", "stamp", "days"), [("conffiles.unit", "upgrade-stamp", 1), ("lists.unit", "update-stamp", 3)]
+)
+def test_a_daily_job_of_apt_that_has_not_renewed_its_stamp_has_failed(render, tmp_path, state, stamp, days):
+    unit = render("upgrades", upgrades={"security": True})[f"upgrades.{state}"]["contents"]
+    command = re.search("^ExecStopPost=(.*)$", unit, re.MULTILINE)[1].replace(security_updates.STAMPS, str(tmp_path))
+
+    def after_a_run():
+        subprocess.run(shlex.split(command), check=True)
+        return security_updates.failing_since(str(tmp_path))
+
+    first = after_a_run()  # it has never succeeded
+    assert first
+    last_success = datetime.datetime.now() - datetime.timedelta(days=days)
+    (tmp_path / stamp).touch()
+    os.utime(tmp_path / stamp, (last_success.timestamp(),) * 2)
+    assert after_a_run() == first
+    (tmp_path / stamp).touch()
+    assert not after_a_run()
+
+    disabled = render("upgrades", upgrades={"security": False})
+    assert disabled["upgrades.failures"]["fun"] == "absent"
 
 
 def test_caches_are_used_only_if_configured(render):
@@ -417,7 +444,9 @@ def test_wifi_power_saving_is_switched_off_now_and_at_each_boot(minion, program,
     assert "set power_save off" in rule.read_text()
     assert "wifi.powersave=2" in config.read_text().splitlines()
 
-    (chunk,) = [chunk for chunk in modules["state.show_low_sls"]("wifi") if "power_save" in chunk["__id__"]]
+    chunks = modules["state.show_low_sls"]("wifi")
+    assert chunks[0]["__id__"] == "packages.dpkg", "apt refuses to work after an interrupted installation"
+    (chunk,) = [chunk for chunk in chunks if "power_save" in chunk["__id__"]]
     runs = [modules["state.single"]("cmd.run", chunk["name"], stateful=chunk["stateful"]) for _ in range(2)]
     assert [bool(result["changes"]) for run in runs for result in run.values()] == [True, False]
     assert setting.read_text() == "off\n"

@@ -1,13 +1,14 @@
 """A name that YAML reads as something else, such as a number or `no`, reaches the states as the site file has it."""
 
 import json
-import re
 from pathlib import Path
 
 import pytest
 import salt.config
 import salt.loader
 import salt.template
+
+from omega.site import check
 
 ROOT = Path(__file__).resolve().parents[3]
 SCHEMA = json.loads((ROOT / "_pillar/site_schema.json").read_text())
@@ -85,7 +86,7 @@ def texts_of(spec, path=""):
 
 
 def accepts(spec, text):
-    return re.fullmatch(spec.get("pattern", r"[\s\S]*"), text)
+    return "pattern" not in spec or not check.format_violation(text, spec)
 
 
 @pytest.mark.parametrize("odd", ["\n", "\r", "\x85", "\u2028", "\x1b", "__slot__:salt:test.ping()"])

@@ -1,16 +1,20 @@
 """A node that was off learns what it has missed: the decisions, the catching up, the page, and the finding."""
 
+import contextlib
 import dataclasses
 import json
+import socket
 import socketserver
 import threading
+import time
 from types import SimpleNamespace
 
 import pytest
+import salt.crypt as salt_crypt
 
 from omega.core import events, process, revisions
 from omega.core.revisions import MEMBERS, PAGE, STATES, Applied, Revision
-from omega.formula import catch_up
+from omega.formula import catch_up, digests
 from rpiomega.health.dashboard import household, login, server
 from rpiomega.health.status import revisions as findings
 from rpiomega.health.status.view import ClusterView
@@ -23,8 +27,8 @@ FIRST = {STATES: {"*": "1", "m": "1", "w": "1"}, PAGE: {"*": "1"}, MEMBERS: {"m"
 def applied(node, time=2, **changes):
     """Return the record of a node that has applied FIRST, and at `time` these other digests."""
     record = Applied(node, revisions={topic: Revision(1, digests) for topic, digests in FIRST.items()})
-    for topic, digests in changes.items():
-        record = record.with_revision(topic, Revision(time, digests))
+    for topic, changed in changes.items():
+        record = record.with_revision(topic, Revision(time, changed))
     return record
 
 
@@ -62,11 +66,32 @@ def test_a_node_whose_set_up_has_not_finished_does_not_apply_by_itself():
     assert not catch_up.is_behind(Applied("w"), [applied("m")])
 
 
+def test_a_change_that_was_undone_does_not_come_back_with_the_node_that_had_it():
+    master, returning = applied("m", 3, states=FIRST[STATES]), applied("w", 2, states=EDITED)
+    assert not revisions.has_missed_apply(master, [returning])
+    assert revisions.has_missed_apply(returning, [master])
+
+
+@pytest.fixture(scope="module")
+def sign(tmp_path_factory):
+    """`sign(record, signer)`: the record as a node stores it whose Salt master is "ours" or "another"."""
+    folder = tmp_path_factory.mktemp("keys")
+    for name in ("ours", "another"):
+        (folder / name).write_text(salt_crypt.gen_keys(2048)[0])
+
+    def sign(record, signer="ours"):
+        signed, key = digests.signed(record.revisions, str(folder / signer))
+        return dataclasses.replace(record, revisions=signed, master_key=key)
+
+    return sign
+
+
 @pytest.fixture
-def peer(tmp_path, monkeypatch):
+def peer(tmp_path, monkeypatch, sign):
     """The node w, whose only peer is a real socket that sends `peer.answer`."""
     peer = SimpleNamespace(answer=b"")
-    peer.send = lambda record: setattr(peer, "answer", json.dumps(dataclasses.asdict(record)).encode() + b"\n")
+    peer.send_as_is = lambda record: setattr(peer, "answer", json.dumps(dataclasses.asdict(record)).encode() + b"\n")
+    peer.send = lambda record: peer.send_as_is(sign(record))
 
     class Handler(socketserver.BaseRequestHandler):
         def handle(self):
@@ -75,7 +100,7 @@ def peer(tmp_path, monkeypatch):
     with socketserver.TCPServer(("127.0.0.1", 0), Handler) as listener:
         monkeypatch.setattr(revisions, "PORT", listener.server_address[1])
         monkeypatch.setattr(revisions, "PATH", str(tmp_path / "revisions.json"))
-        revisions.write(dataclasses.replace(applied("w"), master="m", peers=["127.0.0.1"]))
+        revisions.write(dataclasses.replace(sign(applied("w")), master="m", peers=["127.0.0.1"]))
         threading.Thread(target=listener.serve_forever, args=(0.01,), daemon=True).start()
         yield peer
         listener.shutdown()
@@ -85,6 +110,49 @@ def peer(tmp_path, monkeypatch):
 def test_an_invalid_answer_is_none(peer, answer):
     peer.answer = answer
     assert revisions.ask_peers(revisions.read()) == []
+
+
+def test_an_answer_that_trickles_holds_nothing_up(monkeypatch):
+    def trickle():
+        with listener.accept()[0] as connection, contextlib.suppress(OSError):
+            while time.monotonic() < end:
+                connection.sendall(b" ")
+                time.sleep(0.01)
+
+    end = time.monotonic() + 20
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        monkeypatch.setattr(revisions, "PORT", listener.getsockname()[1])
+        monkeypatch.setattr(revisions, "TIMEOUT", 0.3)
+        threading.Thread(target=trickle, daemon=True).start()
+        assert revisions.ask_peers(Applied(peers=["127.0.0.1"])) == []
+    assert time.monotonic() < end
+
+
+def test_only_the_masters_signature_removes_a_node(peer, sign):
+    removal = applied("m", members={"m": "key"})
+    valid = sign(removal).of(MEMBERS)
+    earlier = sign(applied("m", 0.5, members={"m": "key"})).of(MEMBERS)
+    invalid = [
+        removal.of(MEMBERS),
+        sign(removal, "another").of(MEMBERS),
+        dataclasses.replace(sign(applied("m", members=FIRST[MEMBERS])).of(MEMBERS), digests=valid.digests),
+        earlier,
+        dataclasses.replace(earlier, time=valid.time),
+        sign(applied("m", page=valid.digests)).of(PAGE),
+        *(dataclasses.replace(valid, signature=text) for text in ("0", "1", "-1", "no number", "f" * 10**5)),
+    ]
+    own = revisions.read()
+    for revision in [*invalid, valid]:
+        peer.send_as_is(sign(removal, "another").with_revision(MEMBERS, revision))
+        assert revisions.was_removed(own, revisions.ask_peers(own)) == (revision is valid), revision
+
+
+def test_an_unsigned_answer_starts_no_apply_and_closes_no_page(peer, salt):
+    peer.send_as_is(applied("m", states=EDITED, page={"*": "2"}))
+    catch_up.apply_keys()
+    catch_up.apply_states()
+    assert not salt.calls
+    assert not household.Gate("password", is_public=False).refusal()
 
 
 @pytest.fixture
@@ -109,6 +177,14 @@ def test_a_node_that_returns_applies_the_keys_and_then_the_states_until_they_suc
     catch_up.apply_keys()
     catch_up.apply_states()
     assert ["rpiomega.modules,admins" in call for call in salt.calls] == [True, False, False, False]
+
+
+def test_a_node_gives_up_an_apply_that_always_fails(peer, salt):
+    peer.send(applied("m", states=EDITED))
+    salt.failures = 100
+    for _poll in range(3):
+        catch_up.apply_states()
+    assert len(salt.calls) == revisions.MAX_FAILURES
 
 
 def test_a_node_waits_for_the_master_before_it_applies_the_states(peer, salt):
@@ -146,6 +222,8 @@ def test_the_page_refuses_a_revoked_password_and_its_logins_until_the_node_has_c
 
     peer.send(applied("m", page={"*": "2"}))
     assert phone.get(**home).status_code == 503
+    peer.send(applied("m"))  # replayed
+    assert phone.get(**home).status_code == 503
     peer.answer = b""
     assert app.test_client().get(**home, auth=("", "old")).status_code == 503
     assert phone.get("/unavailable", base_url="https://shop.local").status_code == 200
@@ -166,6 +244,7 @@ def test_without_a_password_only_a_public_page_opens(peer, is_public):
         (applied("m"), Applied(), ["w"]),  # it has missed the first apply of this release
         (applied("m"), applied("w", states=EDITED), []),  # a worker is not believed about the others
         (Applied(), Applied(), []),
+        (applied("m"), dataclasses.replace(applied("w"), failures=1), ["w"]),
     ],
 )
 def test_status_names_the_nodes_that_have_missed_an_apply(master, worker, behind):

@@ -903,6 +903,11 @@ def test_b16_a_dead_link_is_told_from_a_dead_node(site, facts, ssh_error, invent
     assert {finding.check: finding.severity for finding in evaluate.evaluate(cluster)} == expected
 
 
+def test_failed_security_updates_are_a_finding(site, facts):
+    facts["a"]["has_failed_security_updates"] = True
+    assert list(evaluate_facts(site, facts)[1]) == [("a", "security-updates")]
+
+
 def test_a_service_that_waits_for_a_remote_node_is_not_blamed_on_the_leader(site, facts):
     absent = SiteNode.model_validate({"name": "c1", "cloud": CLOUD})
     site = site.model_copy(update={"nodes": site.nodes | {"c1": absent}}).with_instances({})

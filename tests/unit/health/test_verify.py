@@ -4,8 +4,10 @@ import json
 import os
 import pathlib
 import shutil
+import socket
 import subprocess
 import sys
+import threading
 
 import commands
 import pytest
@@ -187,6 +189,21 @@ def test_a_registry_may_be_named_by_any_address_of_its_network():
     registries = {"InsecureRegistryCIDRs": ["192.168.1.0/24", "127.0.0.0/8"], "IndexConfigs": {}}  # as Docker has it
     docker = {"insecure_registries": ["192.168.1.7/24"]}
     engine.test_only_the_configured_registries_are_insecure(docker, {"RegistryConfig": registries})
+
+
+@pytest.mark.parametrize(("answer", "result"), [(b"{}\n", "ok"), (b"", "failed")])
+def test_a_manager_must_answer_with_its_record(checked, tmp_path, answer, result):
+    def send():
+        with listener.accept()[0] as connection:
+            connection.sendall(answer)
+
+    (tmp_path / "record").write_text("{}\n")
+    nodes = {socket.gethostname(): {"address": "127.0.0.1", "roles": ["master", "manager"]}}
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        threading.Thread(target=send, daemon=True).start()
+        settings = {"port": listener.getsockname()[1], "record": str(tmp_path / "record")}
+        (row,) = checked("catch_up", "returning_nodes", nodes=nodes, catch_up=settings)
+    assert row["result"] == result, row
 
 
 def test_the_lab_breaks_every_check():

@@ -14,7 +14,7 @@ from omega.apps.state import UNHEALTHY, AppState, ServiceState
 from omega.backup import state as backup_state
 from omega.core import mounts
 from omega.core.urls import Answer
-from omega.monitoring import certificates
+from omega.monitoring import backup_alerts, certificates
 from omega.monitoring.settings import MonitoringSettings
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -31,7 +31,7 @@ def collector(tmp_path, monkeypatch):
     spec = importlib.util.spec_from_file_location("collector", ROOT / "_utils/omega/monitoring/collector.py")
     module = importlib.util.module_from_spec(spec)
     spec.loader.exec_module(module)
-    for name in ("SYS", "BACKUP_STATE", "REBOOT_REQUIRED", "DOCKER_PID_FILE"):
+    for name in ("SYS", "BACKUP_STATE", "REBOOT_REQUIRED", "APT_STAMPS", "DOCKER_PID_FILE"):
         setattr(module, name, tmp_path / name)
     monkeypatch.setattr(mounts, "MOUNTINFO", str(tmp_path / "mountinfo"))
     monkeypatch.setattr(certificates, "PATTERNS", {})
@@ -56,6 +56,13 @@ def write(path, text):
 
 def test_a_missing_sensor_has_no_series(collector):
     assert metrics(collector) == {"reboot_required": 0, "root_read_only": 0}
+
+
+def test_failed_security_updates_alert_also_without_prometheus(collector):
+    assert backup_alerts.failing_rules(metrics(collector), 0) == []
+    write(collector.APT_STAMPS / "upgrade-stamp.rpiomega-failed", "")
+    assert backup_alerts.failing_rules(metrics(collector), 0) == ["SecurityUpdatesFailed"]
+    assert metrics(collector)[backup_alerts.RULES["SecurityUpdatesFailed"].episode] > 0
 
 
 def test_the_firmware_reports_current_and_past_conditions(collector):

@@ -31,7 +31,7 @@ class Gate:
     def __init__(self, password: str, is_public: bool) -> None:
         self._lacks_password = not (password or is_public)
         self._lock = threading.Lock()
-        self._peers: dict[str, revisions.Applied] = {}  # their last answers, which count after they have gone off
+        self._latest = revisions.Applied()  # of all answers; it counts after its node has gone off
         self._expires = 0.0
 
     def refusal(self) -> str:
@@ -45,9 +45,10 @@ class Gate:
         with self._lock:
             own = revisions.read()
             if time.monotonic() >= self._expires:
-                self._peers.update({peer.node: peer for peer in revisions.ask_peers(own)})
+                newest = revisions.newest(revisions.PAGE, [self._latest, *revisions.ask_peers(own)])
+                self._latest = self._latest.with_revision(revisions.PAGE, newest)
                 self._expires = time.monotonic() + server.MAX_AGE
-            return revisions.is_outdated(revisions.PAGE, own, list(self._peers.values()))
+            return revisions.is_outdated(revisions.PAGE, own, [self._latest])
 
 
 def main(secrets: Path) -> None:

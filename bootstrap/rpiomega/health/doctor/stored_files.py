@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from rpiomega.health.finding import Finding
-from rpiomega.node.doctor.stored_files import JOURNAL, KEPT, LIST, RECORD, DamagedFile
+from rpiomega.node.doctor.stored_files import JOURNAL, KEPT, LIST, RECORD, STATE, DamagedFile
 
 GUIDE = "`rpiomega help formats damaged-files`"
 _CONSEQUENCES = {
@@ -13,6 +13,7 @@ _CONSEQUENCES = {
     LIST: "what it lists is unknown",
     KEPT: "`rpiomega kept ls` lacks its data",
     JOURNAL: "an interrupted operation cannot finish",
+    STATE: "its stopped services and finished jobs will start again",
 }
 
 
@@ -28,4 +29,6 @@ def _hint(node: str, file: DamagedFile) -> str:
         return f"rpiomega ssh {node} -- sudo cp -p {file.copy} {file.path}"
     if file.kind in (RECORD, LIST):
         return f"rpiomega restore file {node}:{file.path}; without a backup, see {GUIDE}"
+    if file.kind == STATE:
+        return f"rpiomega restart {file.path.split('/')[-2]}"
     return f"see {GUIDE}"

@@ -7,7 +7,7 @@ import time
 from collections.abc import Collection, Iterator
 from dataclasses import replace
 
-from omega.core import damage
+from omega.core import damage, security_updates
 from omega.core.quorum import majority
 from rpiomega import __version__, revision
 from rpiomega.health.doctor import backup, backup_targets, certificates, storage, stored_files
@@ -136,6 +136,9 @@ def _damage(cluster: ClusterView, name: str) -> Iterator[Finding]:
 
 
 def _unattended_updates(cluster: ClusterView, name: str) -> Iterator[Finding]:
+    if cluster.facts[name].has_failed_security_updates:
+        hint = f"on {name}: {security_updates.HINT}"
+        yield Finding(name, "security-updates", "warning", "its security updates have failed", hint)
     if name != cluster.site.master.name:
         return
     for notice in cluster.facts[name].update_problems:

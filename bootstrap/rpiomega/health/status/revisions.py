@@ -1,4 +1,4 @@
-"""Findings about nodes that have missed an apply. See `omega.core.revisions`."""
+"""Findings about nodes that have missed or failed an apply. See `omega.core.revisions`."""
 
 from __future__ import annotations
 
@@ -11,11 +11,14 @@ from rpiomega.health.status.view import ClusterView
 
 
 def check(cluster: ClusterView, name: str) -> Iterator[Finding]:
-    """Yield a finding if the master or a manager has applied something that a node lacks."""
+    """Yield a finding if the master or a manager has applied something that a node lacks, or its apply failed."""
     trusted = {cluster.site.master.name, *(node.name for node in cluster.site.managers)}
     peers = [facts.applied for other, facts in cluster.facts.items() if other in trusted]
     own = replace(cluster.facts[name].applied, node=name)
-    if revisions.has_missed_apply(own, peers):
+    if own.failures:
+        message = "a state has failed in its last apply, so it may still accept a key that was revoked"
+        yield Finding(name, "failed-apply", "warning", message, f"this names the state: {apply_hint(name)}")
+    elif revisions.has_missed_apply(own, peers):
         message = "has missed an apply, and may still accept a key that was revoked"
         hint = f"after a boot it catches up by itself while the master is on; otherwise: {apply_hint(name)}"
         yield Finding(name, "missed-apply", "warning", message, hint)
