@@ -16,7 +16,7 @@ from omega.backup.lock import run_lock
 from omega.core import execution
 from omega.docker import engine
 from omega.repository import restic
-from omega.restore import app_copy, app_data, staging
+from omega.restore import app_copy, app_data, saved_media, staging
 from omega.restore import drill as drills
 from omega.restore import file as restore_file
 from omega.restore import node as restore_node
@@ -190,7 +190,8 @@ def app_contents(app, snapshots, source, target):
     :param snapshots: the backup's ``snapshots`` in `backup.list_apps`
     :param source: its ``repository``
     :param target: its ``target``
-    :return: dict: version (ID) and trees (list of path, and the relative paths that are excluded)
+    :return: dict: version (ID), trees (list of path, and the relative paths that are excluded) and media (the mounts
+        that look like libraries in this backup)
     :raises CommandExecutionError: this is not the master; the backup lacks the app's folder; restic failed
 
     CLI Example:
@@ -201,7 +202,8 @@ def app_contents(app, snapshots, source, target):
     """
     apps = AppCatalog()
     writer, data = _read_contents(apps, str(app), apps.repository(source, target), snapshots)
-    return {"version": writer, "trees": [asdict(tree) for tree in app_data.trees_of(str(app), data)]}
+    trees = [asdict(tree) for tree in app_data.trees_of(str(app), data)]
+    return {"version": writer, "trees": trees, "media": saved_media.find(apps.version(str(app)), data)}
 
 
 def _read_contents(apps, app, repository, ids):

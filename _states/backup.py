@@ -134,7 +134,7 @@ def folder_protected(name, cluster):
     """
     ret = _ret(name, "no app can write to the backups")
     folder = backup_disk.folder(name, cluster)
-    versions = runtime.versions()
+    versions = runtime.versions(skip_unreadable=True)  # each start of an app checks it again
     hanging = requirements.hanging_shares()
     problems = [
         f"{version.name}: {problem}; deploy it, then apply again"

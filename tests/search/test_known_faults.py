@@ -12,9 +12,10 @@ import pytest
 
 from omega.apps.node.importing import answers, originals
 from omega.core import files
+from omega.core.errors import Failure
 from tests.search import owner
 from tests.search.home import MASTER, STORAGE, WORKER, volume_of
-from tests.search.household import Cut
+from tests.search.household import Cut, household
 from tests.search.mutations import MUTATIONS
 from tests.search.oracle import Violation
 from tests.search.owner import Command, Compose
@@ -353,6 +354,26 @@ def test_another_project_does_not_start_on_the_data_of_a_removed_app_unasked(hom
         done(home.run("rm films"))
         done(home.run("deploy films"))  # now it is the same project
     assert home.started_on("films") > before
+
+
+def test_another_project_does_not_start_on_the_data_of_a_failed_first_deployment_unasked(home):
+    home.projects["films"] = Compose()
+    home.publish("films")
+    with mock.patch("omega.apps.node.runtime.App._up", side_effect=Failure("invalid volume specification")):
+        assert home.run(f"deploy films --node {MASTER}").error
+    other = owner._project("films", Compose(), Path("/elsewhere"))
+    with mock.patch.object(owner, "_project", lambda *_: other):
+        assert home.run(f"deploy films --node {MASTER}").error.kind == "former_data"
+    done(home.run(f"deploy films --node {MASTER}"))
+
+
+def test_a_master_with_a_full_card_still_lists_the_backups():
+    with household(is_real=True) as home:
+        home.deploy("films", node=WORKER)
+        done(home.run(f"backup now {WORKER}"))  # the master has a cache of that repository from now on
+        home.world.nodes[MASTER].fill("/")
+        done(home.run(f"backup now {WORKER}"))
+        assert len(owner.backup_list(home.world)["films"]) == 2
 
 
 # -- the oracle ------------------------------------------------------------------------------------------

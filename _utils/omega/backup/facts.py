@@ -14,7 +14,8 @@ from omega.apps.mounts import real_path
 from omega.apps.node import replicas, runtime
 from omega.apps.ownership import Claim, all_claims
 from omega.apps.version import AppVersion
-from omega.core import dockerd, layout, service_data
+from omega.core import dockerd, layout, read_only_backups, service_data
+from omega.core.errors import Failure
 from omega.core.mounts import fstab as read_fstab
 from omega.core.mounts import known as mounted
 from omega.core.mounts import mount_point
@@ -76,6 +77,7 @@ class BackupFacts:
     manager: bool = False
     autolocked: bool = False  # the swarm state is encrypted; a manager that is still locked has `manager` False
     engine_problem: str = ""  # why Docker could not be queried; "" if it was, or if it is not installed
+    unreadable_apps: dict[str, Failure] = field(default_factory=dict)
     claims: tuple[Claim, ...] = ()  # of the installed apps, with real paths
     never_saved: tuple[str, ...] = ()  # real paths that are labelled as shared since the first release
     app_data: str = layout.APP_DATA  # its real path
@@ -96,8 +98,6 @@ class BackupFacts:
         return above, paths_below(path, points)
 
 
-# FUSE file systems are local (mergerfs, ntfs-3g, gocryptfs) unless they are listed here.
-_REMOTE_FUSE = ("rclone", "s3fs", "gcsfuse", "goofys", "juicefs", "ceph-fuse", "curlftpfs", "smbnetfs")
 _VIRTUAL_FILE_SYSTEMS = (
     "proc",
     "sysfs",
@@ -137,7 +137,7 @@ def gather(
     manager = False
     fstab = read_fstab()
     mounts = _disk_mounts(fstab)
-    versions = installed_versions()
+    versions = installed_versions(skip_unreadable=True)  # the other apps are still backed up
     read_only: dict[str, bool | None] = {}
     if client is not None:
         with engine.api_errors("cannot list Docker's volumes and containers"):
@@ -149,7 +149,8 @@ def gather(
             services = {service_id: spec.get("Labels") or {} for service_id, spec in specs.items()}
             containers = _list_containers(client, services)
         read_only = read_only_choices(containers, versions)
-        binds = [*binds, *read_only_libraries(read_only, containers)]
+        libraries = read_only_libraries(read_only, containers)
+        binds = [*binds, *(path for path in libraries if not remote_reason(mounts.get(mount_point(path, mounts), "")))]
         volumes += _bind_mounts(containers, specs.values(), binds, mounts)
     to_probe = {*paths, *(volume_path(volume) for volume in volumes)}
     if root and manager:
@@ -166,6 +167,7 @@ def gather(
         manager=manager,
         autolocked=bool(root and dockerd.autolocked(root)),
         engine_problem=engine_problem,
+        unreadable_apps=runtime.unreadable_versions(),
         claims=tuple(real_claims(versions)),
         read_only=read_only,
         never_saved=_never_saved(versions),
@@ -173,14 +175,18 @@ def gather(
     )
 
 
-def installed_versions() -> list[AppVersion]:
-    """Return the versions of this node's apps."""
-    return [version for version in runtime.versions() if not naming.is_sealed(version.name)]
+def installed_versions(skip_unreadable: bool = False) -> list[AppVersion]:
+    """Return `runtime.versions` without the sealed copies."""
+    return [version for version in runtime.versions(skip_unreadable) if not naming.is_sealed(version.name)]
 
 
 def read_only_choices(containers: Iterable[Container], versions: Iterable[AppVersion]) -> dict[str, bool | None]:
     """Return `BackupFacts.read_only`. One app's wish to save a path beats another's wish not to."""
-    choices: dict[str, bool | None] = {path: None for item in containers for path in item.read_only}
+    choices: dict[str, bool | None] = {}
+    for item in containers:
+        answers = read_only_backups.of_labels(item.labels)
+        for path in item.read_only:
+            choices[path] = choices.get(path) or answers.get(path, choices.get(path))
     for version in versions:
         for path in version.read_only_paths():
             choices[path] = choices.get(path) or version.read_only_backups.get(path, choices.get(path))
@@ -195,15 +201,19 @@ def read_only_libraries(choices: Mapping[str, bool | None], containers: Iterable
 
 
 def _never_saved(versions: Iterable[AppVersion]) -> tuple[str, ...]:
-    shares = [point for point, kind in mounted().items() if is_remote(kind)]
+    shares = _shares()
     uses = [item for version in versions for item in version.uses.items()]
     return tuple(real_path(path, shares) for path, use in uses if use == service_data.SHARED)
 
 
 def real_claims(versions: Iterable[AppVersion]) -> list[Claim]:
     """Return the claims of versions with their links resolved. Touches no share."""
-    shares = [point for point, kind in mounted().items() if is_remote(kind)]
+    shares = _shares()
     return [replace(claim, path=real_path(claim.path, shares)) for claim in all_claims(versions)]
+
+
+def _shares() -> list[str]:
+    return [point for point, kind in mounted().items() if service_data.is_share(kind)]
 
 
 def _service_specs(client: DockerClient) -> dict[str, dict[str, Any]]:
@@ -254,14 +264,9 @@ def mount_name(mount: Mapping[str, Any]) -> str:
     return os.path.normpath(mount["Source"]) if mount.get("Type") == "bind" else mount.get("Name") or ""
 
 
-def is_remote(kind: str) -> bool:
-    """Return whether a file system type stores its data on another machine."""
-    return kind.removeprefix("fuse.") in (*service_data.NETWORK_FILE_SYSTEMS, *_REMOTE_FUSE)
-
-
 def remote_reason(kind: str) -> str:
     """Return the reason for skipping a remote file system type, or "" for a local type."""
-    return f"on another machine ({kind}): back it up there" if is_remote(kind) else ""
+    return f"on another machine ({kind}): back it up there" if service_data.is_share(kind) else ""
 
 
 def unsupported_reason(kind: str) -> str:
@@ -359,7 +364,7 @@ def _resolve_automounts(mounts: dict[str, str], fstab: Mapping[str, tuple[str, l
     remote = {
         point: kind
         for point, (kind, options) in fstab.items()
-        if is_remote(kind) and ("noauto" not in options or point in automounts)
+        if service_data.is_share(kind) and ("noauto" not in options or point in automounts)
     }
     disks = set(automounts) - set(remote)
     for point in disks:

@@ -6,10 +6,10 @@ import os
 from dataclasses import dataclass, field
 
 from omega.apps import naming
-from omega.backup.facts import BackupFacts, Container, Volume, is_remote, paths_below, unsupported_reason
+from omega.backup.facts import BackupFacts, Container, Volume, paths_below, unsupported_reason
 from omega.backup.settings import BackupSettings
 from omega.core import layout
-from omega.core.service_data import RUNTIME_MOUNT_TREES, within
+from omega.core.service_data import RUNTIME_MOUNT_TREES, is_share, within
 from omega.repository import manifest
 from omega.repository.restic import escape_pattern
 
@@ -99,7 +99,7 @@ class PlanDraft:
         patterns = []
         tops = [*self.facts.mounts, *(claim.path for claim in self.facts.claims)]
         if any(within(top, folder) for top in tops):
-            patterns.append(naming.KEPT_ON_DISK)  # at any depth, since each btrfs subvolume has its own
+            patterns.append(layout.KEPT_ON_DISK)  # at any depth, since each btrfs subvolume has its own
         if within(self.facts.app_data, folder):
             patterns.append(f"{escape_pattern(self.facts.app_data)}/{os.path.basename(naming.kept_of('*'))}")
         return patterns
@@ -115,7 +115,7 @@ class PlanDraft:
         for point in paths_below(folder, mounts):
             reason = unsupported_reason(mounts[point])
             if reason and not any(within(point, path) for path in (self.facts.docker_root, *separate)):
-                unexpected = is_remote(mounts[point]) and not excluded(point)
+                unexpected = is_share(mounts[point]) and not excluded(point)
                 self.skipped.append(
                     SkippedItem(point, reason, f"add {point} to `backup.exclude`" if unexpected else "")
                 )

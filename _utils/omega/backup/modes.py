@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from omega.apps.naming import APP_LABEL
 from omega.apps.ownership import LIBRARY
 from omega.backup.facts import BackupFacts, Container, Volume, is_bind, volume_path
@@ -21,7 +23,7 @@ def mode_of(
 ) -> tuple[str, tuple[str, ...]]:
     """Return (mode, warnings) for a volume that the containers `users` mount."""
     mode, warnings = _requested_mode(volume, users, settings)
-    inherited = not (is_anonymous(volume.name) or volume.name in settings.volumes or LABEL in volume.labels)
+    inherited = not (is_anonymous(volume.name) or _has_own_mode(volume, settings))
     if inherited and not users and volume.name in facts.read_only:
         return "hot", warnings  # only people write there
     if inherited and mode in ("no", "dump") and (others := _other_writers(volume, _labelled(users), facts)):
@@ -37,8 +39,25 @@ def mode_of(
         return "hot", ()  # a configuration file
     if any(claim.path == volume_path(volume) and claim.use == LIBRARY for claim in facts.claims):
         return DEFAULT_MODE, warnings
-    hint = f"in `backup.volumes`, set {volume.name} to dump if it holds the database, otherwise to hot"
-    return "dump", (f"only the dump is backed up, not the files of {volume.name}: {hint}",)
+    return mode, warnings
+
+
+def dump_doubt(volumes: Sequence[Volume], facts: BackupFacts, settings: BackupSettings) -> str:
+    """Return why one dump may lack files of these volumes; "" if only one has any, or the owner has chosen each."""
+    filled = {
+        volume_path(volume): volume
+        for volume in volumes
+        if not is_anonymous(volume.name) and not facts.path_info(volume_path(volume)).empty
+    }
+    if len(filled) < 2 or all(_has_own_mode(volume, settings) for volume in filled.values()):
+        return ""
+    names = ", ".join(volume.name for volume in filled.values())
+    hint = "in `backup.volumes`, set each to dump if it holds the database, otherwise to hot"
+    return f"a dump may not cover all of {names}, so their files are backed up instead: {hint}"
+
+
+def _has_own_mode(volume: Volume, settings: BackupSettings) -> bool:
+    return volume.name in settings.volumes or LABEL in volume.labels
 
 
 def opt_out_reason(

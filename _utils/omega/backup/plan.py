@@ -56,6 +56,8 @@ def plan(
     draft.skipped += read_only.left_out(draft)
     if facts.engine_problem:
         draft.failed.append(FailedItem("volumes", DEFAULT_MODE, facts.engine_problem))
+    for app, failure in facts.unreadable_apps.items():
+        draft.failed.append(FailedItem(app, DEFAULT_MODE, failure.message, failure.hint))
     if facts.manager and settings.roles and "manager" not in settings.roles:
         # Once demoted, the node could read the swarm's secrets in its own repository.
         draft.skipped.append(SkippedItem("swarm", "the node is a manager, but not in the site file", "rpiomega apply"))

@@ -12,7 +12,6 @@ from omega.backup.facts import (
     Container,
     Volume,
     is_bind,
-    is_remote,
     paths_below,
     remote_reason,
     unsupported_reason,
@@ -31,10 +30,10 @@ from omega.backup.groups import (
     is_system_location,
     mount_hint,
 )
-from omega.backup.modes import LABEL, is_labelled_shared, managed_by_rpiomega, mode_of, opt_out_reason
+from omega.backup.modes import LABEL, dump_doubt, is_labelled_shared, managed_by_rpiomega, mode_of, opt_out_reason
 from omega.core import dockerd, layout
 from omega.core.mounts import mount_point
-from omega.core.service_data import MEMORY_FILE_SYSTEMS, belongs_to_docker, bound_folder, is_anonymous, within
+from omega.core.service_data import MEMORY_FILE_SYSTEMS, belongs_to_docker, bound_folder, is_anonymous, is_share, within
 from omega.repository import catalog
 from omega.repository.restic import escape_pattern
 
@@ -138,7 +137,7 @@ def _skip_non_local(volume: Volume, users: tuple[Container, ...], facts: BackupF
     hint = f'if it is backed up elsewhere or not needed, set `backup.volumes` to {{{volume.name}: "no"}}'
     if volume.driver != "local":
         return SkippedItem(name, f"uses the volume driver {volume.driver}, so its data is not on this node", hint)
-    if is_remote(kind):
+    if is_share(kind):
         return SkippedItem(name, remote_reason(kind))  # declared as a network volume, so no hint is needed
     fs_type = facts.file_system_type(volume_path(volume))
     if kind in MEMORY_FILE_SYSTEMS or (is_bind(volume.name) and fs_type in MEMORY_FILE_SYSTEMS):
@@ -373,6 +372,8 @@ def _add_group(members: list[Volume], mode: str, users: _Users, warnings: tuple[
         # Nothing writes to the volume, so its files are as consistent as a dump.
         message = f"container {dumpable[0].name} is {dumpable[0].status}: backing up files instead of a dump"
         _add_group(members, "pause", users, (*warnings, message), draft)
+    elif doubt := dump_doubt(members, draft.facts, draft.settings):
+        _add_group(members, "pause", users, (*warnings, doubt), draft)
     elif not running:
         cause = f"container {dumpable[0].name} is {dumpable[0].status}, so its dump command cannot run"
         draft.failed.append(FailedItem(name, mode, cause, "start it, or set `pause` for the volume in the site file"))

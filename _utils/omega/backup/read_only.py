@@ -1,7 +1,7 @@
 """
 Paths of a node that containers only read, such as photos that people copy there. Performs no I/O.
 
-An app's owner decides about each one at its deployment. A path about which nobody has decided is a finding.
+The owner decides about each one at its deployment. A path about which nobody has decided is a finding.
 """
 
 from __future__ import annotations

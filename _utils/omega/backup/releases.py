@@ -66,7 +66,7 @@ class ReleaseLocks:
 
 def apps_of(groups: Sequence[BackupGroup]) -> set[str]:
     """Return the apps whose release may change what these groups save. An arriving app has only a journal."""
-    versions = installed_versions()
+    versions = installed_versions(skip_unreadable=True)
     paths = []
     for entry in filter(None, map(journal.read, journal.apps())):
         versions += [entry.previous, entry.version]

@@ -16,7 +16,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from omega.core import layout
+from omega.core import files, layout
 from omega.repository import backup_targets, confinement, restic_release
 from omega.repository.backup_targets import BUCKET, DISK
 from omega.repository.errors import (
@@ -37,6 +37,7 @@ _APPLY_HINT = "apply the state `backup` on this node"
 _LIBC = ctypes.CDLL(None)  # loaded before forking: the child of a threaded process must not take locks
 _PR_SET_PDEATHSIG = 1  # prctl(2)
 _READ_ONLY_COMMANDS = ("snapshots", "ls", "restore", "dump", "cat", "stats")
+_CACHE_RESERVE = 50_000_000  # bytes
 _MAX_ERROR_LINES = 200
 RETRY_LIMIT = RetryLimit  # tests substitute shorter limits
 SHORT_RETRY = 30  # seconds; the disk does not throttle, and containers may be paused meanwhile
@@ -182,6 +183,8 @@ def run(
     if repository.target == DISK:
         require_reachable(repository)
     read_only = arguments[0] in _READ_ONLY_COMMANDS
+    if read_only and files.free_bytes(repository.cache) < _CACHE_RESERVE:  # restic fails if it cannot write its cache
+        arguments = [arguments[0], "--no-cache", *arguments[1:]]
     try:
         return _run(repository, arguments, on_event, timeout, read_only)
     except ResticError as error:

@@ -49,7 +49,8 @@ def all_but(paths: set[str]) -> list[str]:
     for parent in sorted(children):
         patterns.append(restic.escape_pattern(str(parent)).rstrip("/") + "/*")
         patterns += [f"!{restic.escape_pattern(str(child))}" for child in children[parent]]
-    return patterns
+    # restic lists each byte that is not UTF-8 as U+FFFD. Only a character class matches such a byte (Go's path.Match).
+    return [pattern.replace("\ufffd", "[\ufffd]") for pattern in patterns]
 
 
 def measure(repository: Repository, snapshot: dict[str, Any], path: str) -> dict[str, int]:

@@ -154,7 +154,7 @@ class Staging:
         if within(path, FOREIGN_VOLUMES):
             existing = volume.inspect(self.client, os.path.basename(path))
             return os.path.realpath(volume_path(existing)) if existing else ""
-        installed = [mount for mounted in runtime.installed_mounts().values() for mount in mounted]
+        installed = runtime.installed_mounts()
         try:
             return app_mounts.resolve_trusted(path, installed)
         except Failure:

@@ -13,10 +13,10 @@ import shutil
 import stat
 from collections.abc import Collection, Iterable, Sequence
 
-from omega.apps.naming import KEPT_ON_DISK
 from omega.backup.groups import KEPT, STAGING
 from omega.backup.settings import BackupDirs
 from omega.core import files, mounts
+from omega.core.layout import KEPT_ON_DISK
 from omega.repository.errors import RestoreError
 
 _RENAME_EXCHANGE = 2  # renameat2(2)

@@ -300,9 +300,10 @@ def _typed_lines(text: str) -> Iterator[tuple[int, str]]:
 
 
 def _normalized(field: str, value: str) -> str:
+    if field == "recovery":
+        value = re.sub(r"\b[0-9]+\b|\W", " ", value)  # people number the words, which have only letters
     if field in ("recovery", "nodes"):
-        words = re.sub(r"\b[0-9]+[.)]|[,;]", " ", value).split()  # people number the words
-        return " ".join(words).lower()
+        return " ".join(re.sub("[,;]", " ", value).split()).lower()
     if field in ("key", "key_id", "check"):
         value = "".join(value.split())  # people type these in groups
     return value.strip() if field in _CASE_SENSITIVE else value.strip().lower()

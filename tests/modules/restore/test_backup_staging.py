@@ -25,13 +25,14 @@ from omega.backup import history, releases
 from omega.core import files, layout, rpc
 from omega.plans import backups
 from omega.repository import catalog
-from omega.restore import additions, app_data, fetch
+from omega.restore import additions, app_data, fetch, saved_media
 from omega.restore.common import RestoreOptions
 from omega.restore.file import restore_file
 from omega.restore.node import NodeRestore
 from omega.restore.staging import Staging
 from omega.restore.volume import restore_volume
 
+bare = backup_site.bare
 daemon = backup_site.daemon
 node = backup_site.node
 
@@ -93,6 +94,16 @@ def shop(node, tmp_path, monkeypatch):
     monkeypatch.setattr(layout, "APP_DATA", str(root / "apps"))
     yield Shop(node, root)
     shutil.rmtree(root)
+
+
+def test_a_backup_tells_which_mounts_were_full_of_photos(shop):
+    others = {"pics": "captions.txt", "posters": "app.db", "hidden/.thumbnails": "../settings"}
+    for name, other in others.items():
+        for file in (*(f"2026/{number}.jpg" for number in range(12)), other):
+            files.write(os.path.normpath(f"{shop.folder}/{name}/{file}"), "saved")
+    shop.back_up()
+    version = shop.version_with(shop.media, *(shop.written / name.partition("/")[0] for name in others))
+    assert saved_media.find(version, app_data.find_data(version, shop.snapshots)) == [f"{shop.written}/pics"]
 
 
 def test_the_trees_are_staged_exactly_and_without_the_neighbours_data(shop):
@@ -210,6 +221,22 @@ def test_of_a_library_only_the_missing_files_are_staged(shop, monkeypatch):
     shop.stage(Tree(str(shop.media), ["lost/index"]), libraries=[str(shop.media)])
     assert shop.staged() == {f"media/{name}" for name in (*lost, "link")}
     assert not shop.place(shop.media / "lost.db").stat().st_mode & stat.S_ISUID
+
+
+def test_a_missing_file_returns_although_its_name_is_not_utf_8(bare, tmp_path):
+    music = tmp_path / "music"
+    lost = {os.fsdecode(name) for name in (b"album/caf\xe9.mp3", b"Bj\xf6rk/song.mp3")}
+    for name in (*lost, "album/cafe.mp3"):
+        files.write(f"{music}/{name}", "saved")
+    assert bare.run(paths=(str(music),))["ok"]
+    (snapshot,) = history.snapshots(bare.repository)
+    for name in lost:
+        (music / name).unlink()
+
+    missing = additions.find_missing(snapshot, Tree(str(music)), str(music))
+    additions.download(snapshot, missing, f"{tmp_path}/staged", None)
+    staged = f"{tmp_path}/staged{music}"
+    assert {os.path.relpath(path, staged) for path, _ in Tree(staged).files()} == lost
 
 
 def test_no_other_restore_replaces_the_data_of_an_installed_app(shop):

@@ -12,7 +12,7 @@ from omega.backup.settings import BackupSettings
 @pytest.mark.parametrize("error", [docker.errors.APIError("The swarm does not have a leader."), TimeoutError()])
 def test_a_manager_without_a_leader_saves_the_data_of_its_containers(tmp_path, monkeypatch, error):
     (tmp_path / "photo.jpg").write_text("")
-    monkeypatch.setattr(facts, "installed_versions", list)
+    monkeypatch.setattr(facts, "installed_versions", lambda **_: [])
     monkeypatch.setattr(facts, "mounted", lambda: {"/": "ext4"})
     client = mock.Mock()
     client.info.return_value = {"DockerRootDir": str(tmp_path), "Swarm": {"ControlAvailable": True}}

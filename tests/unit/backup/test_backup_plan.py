@@ -76,12 +76,22 @@ def test_the_consul_volume_belongs_to_the_consul_group_unless_configured():
     assert named(plan(shared, BackupSettings("pi1")))["volume:kv"].mode == "pause"
 
 
-def test_a_dump_does_not_silently_cover_a_second_volume():
+def test_a_dump_replaces_several_volumes_only_if_the_owner_has_named_them():
     users = [container("app", "db", "uploads", labels={"": "dump", "dump": "sqlite3 .dump"})]
     known = facts([volume("db"), volume("uploads")], users)
-    assert len(named(plan(known, BackupSettings("pi1")))["volume:db"].warnings) == 2
-    groups = named(plan(known, BackupSettings("pi1", volumes={"uploads": "hot"})))
-    assert (groups["volume:db"].warnings, groups["volume:uploads"].mode) == ((), "hot")
+    for chosen in ({}, {"db": "dump"}):
+        group = named(plan(known, BackupSettings("pi1", volumes=chosen)))["volume:db"]
+        assert (group.mode, group.paths) == ("pause", (volume("db").path, volume("uploads").path))
+        assert "db, uploads" in group.warnings[0]
+    assert modes(known.volumes, users, volumes={"uploads": "hot"}) == {"volume:db": "dump", "volume:uploads": "hot"}
+    assert modes(known.volumes, users, volumes={"db": "dump", "uploads": "dump"}) == {"volume:db": "dump"}
+
+
+def test_an_empty_second_volume_does_not_prevent_a_dump():
+    made = [volume("db"), volume("spare")]
+    known = facts(made, [container("a", "db", "spare", labels=DUMP)], {made[1].path: PathInfo("folder", empty=True)})
+    group = named(plan(known, BackupSettings("pi1")))["volume:db"]
+    assert (group.mode, group.warnings) == ("dump", ())
 
 
 def test_a_label_error_warns_once_per_service_and_the_volume_is_saved():
@@ -243,12 +253,12 @@ def test_nested_bind_mounts_share_a_pause_and_a_disk_below_them_has_its_own_snap
     assert (disk.mode, disk.paths, disk.containers) == ("pause", ("/srv/usb",), (users[0],))
 
 
-def test_a_dump_does_not_silently_cover_other_bind_mounts():
+def test_a_dump_does_not_replace_other_bind_mounts():
     made = [volume("db"), bind("/srv/db.conf"), bind("/srv/uploads")]
     user = container("a", *(one.name for one in made), labels={"": "dump", "dump": "x"})
     here = facts(made, [user], {"/srv/db.conf": PathInfo("file")})
     found = named(plan(here, BackupSettings("pi1")))
-    assert found["volume:/srv/db.conf"].paths and "/srv/uploads" in found["volume:db"].warnings[0]
+    assert found["volume:/srv/db.conf"].paths and "/srv/uploads" in found["volume:db"].paths
     found = named(plan(here, BackupSettings("pi1", volumes={"/srv/uploads": "hot"})))
     assert found["volume:/srv/uploads"].paths and not found["volume:db"].warnings
 
@@ -457,8 +467,9 @@ def test_each_of_two_databases_that_share_a_volume_is_dumped():
 
 
 def test_tasks_of_one_database_service_are_dumped_once():
-    users = [container(name, "certs", "pg", labels=DUMP) for name in ("pg.1", "pg.2")]
-    assert modes([volume("certs"), volume("pg")], users) == {"volume:certs": "dump"}
+    users = [container(name, "pg", "wal", labels=DUMP) for name in ("pg.1", "pg.2")]
+    chosen = {"pg": "dump", "wal": "dump"}
+    assert modes([volume("pg"), volume("wal")], users, volumes=chosen) == {"volume:pg": "dump"}
 
 
 def test_a_database_that_was_deployed_again_is_still_one():

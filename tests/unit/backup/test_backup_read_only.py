@@ -5,10 +5,12 @@ from types import SimpleNamespace
 
 import pytest
 
+from omega.apps.records.record_store import StackRecord
 from omega.apps.version import AppVersion
 from omega.backup import facts
 from omega.backup.plan import plan
 from omega.backup.settings import BackupSettings
+from omega.core import compose_file
 from omega.plans import read_only
 
 
@@ -23,16 +25,15 @@ def answers(version, old=None, neighbours=(), shares=(), answer=None):
     return read_only.with_answers(cluster, version, old, neighbours, shares)
 
 
-def plan_for(version, monkeypatch, mounts=None, **settings):
+def plan_for(version, monkeypatch, mounts=None, is_app=True, **settings):
     mounted = [
         {"Type": "bind", "Source": mount["source"], "Destination": mount["target"], "RW": not mount.get("read_only")}
         for mount in version.services["web"]["volumes"]
     ]
-    api = SimpleNamespace(
-        volumes=lambda: {"Volumes": []}, containers=lambda all: [{"Id": "1", "State": "running", "Mounts": mounted}]
-    )
+    container = {"Id": "1", "State": "running", "Mounts": mounted, "Labels": version.services["web"]["labels"]}
+    api = SimpleNamespace(volumes=lambda: {"Volumes": []}, containers=lambda all: [container])
     client = SimpleNamespace(api=api, info=lambda: {"DockerRootDir": "/var/lib/docker"})
-    monkeypatch.setattr(facts, "installed_versions", lambda: [version])
+    monkeypatch.setattr(facts, "installed_versions", lambda **_: [version] if is_app else [])
     monkeypatch.setattr(facts, "probe_path", lambda path: facts.PathInfo("folder"))
     monkeypatch.setattr(facts, "_disk_mounts", lambda _: {"/": "ext4", **(mounts or {})})
     settings = BackupSettings("pi1", **{"paths": (), **settings})
@@ -76,3 +77,34 @@ def test_a_writers_data_is_not_taken_out_of_its_pause(monkeypatch):
 )
 def test_nobody_is_asked_about_a_share_or_another_apps_data(others):
     assert answers(version_of("/srv/a/b"), **others).read_only_backups == {}
+
+
+def stack_of(*paths, old=None, answer=None, **labels):
+    cluster = SimpleNamespace(ask=lambda _, default: default if answer is None else answer, say=lambda _: None)
+    service = {**version_of(*paths).services["web"], "labels": labels}
+    record = StackRecord(0, 0, compose=compose_file.escaped({"services": {"web": service}}))
+    return read_only.stack_with_answers(cluster, record, old)
+
+
+def plan_for_stack(record, monkeypatch, mounts=None):
+    service = compose_file.unescaped(record.services["web"])
+    return plan_for(SimpleNamespace(services={"web": service}), monkeypatch, mounts, is_app=False)
+
+
+def test_a_stacks_path_is_saved_by_default_unless_it_is_the_systems_or_a_share(monkeypatch):
+    record = stack_of("/srv/$photos/", "/etc/localtime", "/var/run/docker.sock", "/mnt/nas/films")
+    groups, skipped = plan_for_stack(record, monkeypatch, {"/mnt/nas": "cifs"})
+    assert groups == [("hot", ("/srv/$photos",), 0)]
+    assert list(skipped.values()) == [False]
+
+
+@pytest.mark.parametrize("first", [{"answer": False}, {"rpiomega.data": "shared"}])
+def test_a_stacks_declined_path_stays_out_without_a_finding(monkeypatch, first):
+    record = stack_of("/srv/films", old=stack_of("/srv/films", **first))
+    assert plan_for_stack(record, monkeypatch) == ([], {"/srv/films": False})
+
+
+def test_a_stacks_path_from_before_the_question_stays_a_finding_and_restarts_nothing(monkeypatch):
+    old = StackRecord(0, 0, compose={"services": version_of("/srv/films").services})
+    assert stack_of("/srv/films", old=old) == old
+    assert plan_for_stack(old, monkeypatch) == ([], {"/srv/films": True})

@@ -31,6 +31,8 @@ FORMS = {
     "no space": lambda text: re.sub(r": +", ":", text),
     "underscore": lambda text: text.replace("key id:", "key_id:"),
     "commas": lambda text: text.replace("pi1 pi2", "pi1, pi2").replace("abandon ", "abandon, "),
+    "bare numbers": lambda text: text.replace("abandon about", "11 abandon 12 about"),
+    "hyphens and quotes": lambda text: text.replace("abandon about", '"abandon-about"'),
     "numbered words": lambda text: text.replace("abandon about", "11. abandon 12. about"),
     "wrapped phrase": lambda text: text.replace("abandon about", "\n  abandon\nabout"),
     "key in groups": lambda text: text.replace("Not/A+RealKey", "Not/ A+Re alKey"),
