@@ -479,7 +479,7 @@ class SimulatedCluster(Cluster):
     def proposals_for_checkpoint(self, node, new, checkpoint):
         return Proposal(node.checkpoints[int(checkpoint)][0].kind, trees=TREES)
 
-    def proposals_for_backup(self, node, recorded, new, contents):
+    def proposals_for_backup(self, node, recorded, new, contents, media):
         lacking = {tree.path: "the backup lacks it" for tree in TREES if tree not in contents}
         return Proposal(ASIDE, trees=contents, lacking=lacking)
 

@@ -29,7 +29,7 @@ _SYSTEM = re.compile(
     r"|/(bin|boot|dev|etc|lib|lib32|lib64|libx32|proc|root|run|sbin|snap|swap[^/]*|sys|usr|var)(/.*)?"
     r"|/(opt|srv)/(cni|containerd|pillar|rpiomega[^/]*|salt|saltstack|spm)(/.*)?"
     r"|/home/[^/]+(/\..*|/bin(/.*)?)?"  # with the files that a login runs
-    rf"|.*/{re.escape(naming.KEPT_ON_DISK)}(/.*)?"  # the kept data of all apps, which a command may start again
+    rf"|.*/{re.escape(layout.KEPT_ON_DISK)}(/.*)?"  # the kept data of all apps, which a command may start again
     r"|.*:.*"  # Docker's short syntax would end the path at the colon
 )
 _SAFE_TO_READ = re.compile(

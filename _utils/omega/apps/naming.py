@@ -23,7 +23,6 @@ SUPERVISOR = "supervisor"  # with the app's name: its only Swarm service
 SUPERVISOR_IMAGE = "localhost:1/rpiomega/supervisor:1"  # salt/apps builds it on each node
 GATE = "/.rpiomega"  # where the containers mount `gate_of`
 INTERRUPTED = ".interrupted-"  # in the name of a gate that `omega.apps.node.watcher` has closed
-KEPT_ON_DISK = layout.KEPT_ON_DISK  # at the top of each other file system, in place of `kept_of`
 FIRST_FORWARD_PORT = 10000  # of the supervisor; the ingress connects to it
 # With an app's name: the Compose projects of its sealed copies, and the name under which the owner knows the first.
 TRY_PREFIX = "rpiomega-try-"

@@ -28,12 +28,14 @@ class Claim:
     :param app: "" for people, other programs and the cluster
     :param use: OWN, LIBRARY or DISPOSABLE
     :param reason: why it is a LIBRARY, as a clause
+    :param is_inner_library: a disk or a file server's share, which a restore of the mount above it completes
     """
 
     path: str
     app: str
     use: str
     reason: str = ""
+    is_inner_library: bool = False
 
     def describe(self) -> str:
         """Return a clause that says why a command for another app, or a rewind, leaves the path alone."""

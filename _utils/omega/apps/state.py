@@ -111,3 +111,8 @@ class DataState:
     stopped: list[str] = field(default_factory=list)
     deployed: float = 0.0
     system_files: list[str] = field(default_factory=list)
+
+    @property
+    def is_damaged(self) -> bool:
+        """Whether an app has run on the data, but the file has lost which version that was."""
+        return bool(self.deployed and not self.version)

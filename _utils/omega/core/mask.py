@@ -13,7 +13,6 @@ _NAMED = re.compile(r"(?i)((?:pass\w{0,64}|pwd|secret|token|api[_-]?key)=)[^,\s]
 _NAME = re.compile(r"(?i)pass(word|wd)?$|secret$|token$|basicauth|api[_-]?key$")
 # The password in a URL: `https://user:password@host`.
 _LOGIN = re.compile(r"(://[^\s/@:]*:)[^\s/]+(?=@)")
-_USER = re.compile(r"(?<![^\s:])([^\s:]*:).+")
 # Broader than `_LOGIN`: also matches a URL without a scheme, or with any character in the password.
 _MAY_BE_LOGIN = re.compile(r"(?s)\A(?:(?!//)[^:])*(?://|:).*[@\uff20]|%40")
 
@@ -49,18 +48,9 @@ def masked(value: Any, name: str = "") -> Any:
     if isinstance(value, dict):
         return {key: masked(item, key) for key, item in value.items()}
     if isinstance(value, list):
-        return [_argument(item, previous) for item, previous in zip(value, ["", *value])]
+        return [masked(item) for item in value]
     if not isinstance(value, str):
         return value
     if _NAME.search(name):
         return HIDDEN
     return _LOGIN.sub(rf"\1{HIDDEN}", _NAMED.sub(rf"\1{HIDDEN}", value))
-
-
-def _argument(item: Any, previous: Any) -> Any:
-    """Mask a list item, which may be the value of the preceding option: `--password X`, `-u NAME:X`."""
-    if not isinstance(item, str) or not isinstance(previous, str) or not previous.startswith("-"):
-        return masked(item)
-    if previous in ("-u", "--user"):
-        return _USER.sub(rf"\1{HIDDEN}", item)
-    return masked(item, previous if "=" not in previous else "")

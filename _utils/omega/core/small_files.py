@@ -23,7 +23,7 @@ def read(pattern: str, folder: str = "/") -> Optional[dict[str, str]]:
             size += status.st_size
             if size > MAX_SIZE or not within(os.path.realpath(path), folder):
                 return None
-            with open(path, encoding="utf-8", errors="replace") as file:
+            with open(path, encoding="utf-8-sig", errors="replace") as file:
                 texts[path] = file.read()
     except OSError:
         return None

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from typing import Any
 
 from omega.apps.records.placement_history import AppBackup
@@ -22,10 +22,12 @@ class BackupContents:
     :param version: the ID of the latter, which is untrusted
     :param trees: with the paths as the versions write them, the app's folder first; an external volume has its name as
         its path. They exclude what no snapshot or dump of the backup has
+    :param media: those of the mounts, written in the same way, whose files in the backup look like a library
     """
 
     version: str
     trees: list[Tree]
+    media: list[str] = field(default_factory=list)
 
 
 def list_all(cluster: Cluster, apps: Collection[str], source: str = "") -> dict[str, list[AppBackup]]:

@@ -127,7 +127,9 @@ def gather(cluster: Cluster, current: AppRecord, backup: AppBackup, options: App
         cluster.warn("warning: the master no longer has the version that wrote this backup: the current one will start")
     target = gate.earlier_record(cluster, earlier or current, current, options.timeout)
     admission = gate.admit(cluster, current, target, options.allow)
-    proposal = cluster.query(node, proposals.for_backup, current.version, target.version, contents.trees)
+    proposal = cluster.query(
+        node, proposals.for_backup, current.version, target.version, contents.trees, contents.media
+    )
     known = _read_images(cluster, current, target)
     return RestoreFacts(current, admission, backup, proposal, known, has_label, has_way_back)
 
@@ -196,11 +198,18 @@ def plan_restore(facts: RestoreFacts, options: AppRestoreOptions) -> Plan:
     if facts.proposal.lacking and not options.incomplete:
         statement = f"the app would mix that backup with its present {', '.join(facts.proposal.lacking)}"
         hint = "choose another backup with --at; to go on anyway, add --incomplete"
+        if facts.proposal.lacking.keys() <= {tree.path for tree in facts.proposal.libraries}:
+            hint = (
+                "to get only its missing files, add --incomplete;"
+                " to have it replaced, label it `own` and deploy: see `rpiomega help data libraries`"
+            )
         plan.operations.append(Question("incomplete_backup", statement, hint))
 
     fallback = current if facts.has_way_back else None
     start = RestoredRelease(target, current, fallback, "was restored", has_label=facts.has_label)
     add_data(plan, start, facts.proposal)
+    if paths := [tree.path for tree in facts.proposal.libraries]:
+        plan.notes.append(f"these only get the files that they lack: {', '.join(paths)}")
     if facts.proposal.left or facts.proposal.libraries:
         plan.notes.append(f"note: to replace a file of a library: rpiomega restore file {start.app}:PATH")
     if facts.has_label:

@@ -200,7 +200,9 @@ def _find_data(cluster: Cluster, node: str, app: str, entry: HistoryEntry, entri
     others = [name for name in cluster.site.addresses if name != node]
     for former, checkpoints in cluster.query_available(others, store.read_all, app).items():
         if _checkpoint_of(entry, entries, checkpoints):
-            hint = f"it is on {former}, so first: rpiomega move {app} --to {former}"
+            rollback = f"rpiomega rollback {app} {entry.number} --with-data"
+            commands = [f"rpiomega move {app} --to {former}", rollback, f"rpiomega move {app} --to {node}"]
+            hint = f"it is on {former}, so roll back there: {' && '.join(commands)}"
     raise Refused("no_data", f"{node} has no checkpoint of version {entry.number} of {app}", hint)
 
 

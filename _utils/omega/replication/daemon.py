@@ -145,7 +145,7 @@ class Daemon:
 
     def _discover_local(self) -> None:
         self._readable(replicas.primaries() + memory.apps())
-        self._readable([version.name for version in runtime.versions(skip_newer=True) if version.replicate])
+        self._readable([version.name for version in runtime.versions(skip_unreadable=True) if version.replicate])
 
     def _discover(self) -> None:
         for name, record in records.read_all().items():

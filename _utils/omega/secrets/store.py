@@ -7,7 +7,7 @@ The directory is ``/etc/rpiomega/secrets`` by default::
       consul/revoked.json        digests of former gossip keys
       consul/nodes/<name>/token  cert.pem  key.pem
       local-ca/                  the CA for .local names: root.pem, and the intermediate's cert.pem and key.pem
-      registry/                  the CA, certificate and passwords of the registry for built images
+      registry/                  the CA, certificate and pull password of the registry for built images
       revision.key               the key of the digests in omega.core.revisions
       b2/<file>                  written by the owner
       acme/<provider>            the DNS provider's credentials, from `rpiomega certificate`
@@ -33,7 +33,7 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any
 
 from omega.b2 import files
-from omega.core import built_images, formats, layout
+from omega.core import built_images, formats, layout, secret_file
 from omega.core import files as core_files
 from omega.core.errors import Failure
 from omega.names import acme
@@ -150,10 +150,15 @@ class Store:
                 for path, content in zip(paths.values(), pki.new_local_ca(site.get("cluster", "omega"))):
                     _write(path, content)
             parts = paths if "manager" in site_nodes.roles(site, name) else ["root"]
-            return {part: paths[part].read_text() for part in parts}
+            return {part: _read_pem(paths[part]).decode() for part in parts}
 
     def dashboard_for(self, site: dict[str, Any], name: str) -> dict[str, str] | None:
-        """Return ``{password, session_key}`` of the cluster's page; None unless node ``name`` runs the ingress."""
+        """
+        Return the secrets of the cluster's page.
+
+        :return: ``{password, session_key}``; ``{"problem": ...}`` if the password is unusable, so that only the state
+            `dashboard` fails; None unless node ``name`` runs the ingress
+        """
         authority = self.local_ca_for(site, name) or {}
         if "key" not in authority:
             return None
@@ -162,7 +167,12 @@ class Store:
         if site["ingress"].get("dashboard") == "public":
             return {"password": "", "session_key": session_key}
         with self.locked():
-            password = self._read_or_create(layout.DASHBOARD_PASSWORD, _password).decode()
+            try:
+                password = self._read_or_create(layout.DASHBOARD_PASSWORD, _password).decode()
+            except Failure as error:
+                return {"problem": str(error)}
+            except PermissionError as error:
+                return {"problem": f"the Salt master's user cannot read {error.filename}: run `rpiomega apply`"}
         return {"password": password, "session_key": session_key}
 
     def revision_key(self) -> bytes:
@@ -243,9 +253,11 @@ class Store:
         address = site_nodes.address(site, master)
         with self.locked():
             ca, ca_key = self._server_authority("registry", f"{site.get('cluster', 'omega')} registry")
+            managers = " ".join(sorted(site_nodes.with_role(site, "manager")))
             passwords = {
-                access: self._read_or_create(f"registry/{access}.password", _uuid).decode()
-                for access in built_images.PORTS
+                "pull": self._read_or_create("registry/pull.password", _uuid).decode(),
+                # Derived from a key that no node gets, so a former manager's password is no longer valid.
+                "push": hmac.new(ca_key, f"push {managers}".encode(), "sha256").hexdigest(),
             }
             secrets: dict[str, Any] = {"ca": ca.decode()}
             if name == master:
@@ -260,12 +272,12 @@ class Store:
 
     def revoke_registry_secrets(self) -> None:
         """
-        Delete the registry's push password, CA and certificate, so that they are generated again.
+        Delete the registry's CA and certificate, so that they are generated again, and with them the push password.
 
         The services and apps have copies of the pull password, so `rpiomega.actions.pull_password` replaces that.
         """
         with self.locked():
-            for name in ("push.password", "server", "ca.pem", "ca-key.pem"):
+            for name in ("server", "ca.pem", "ca-key.pem"):
                 core_files.remove_tree(str(self.root / "registry" / name))
 
     def acme_for(self, site: dict[str, Any], name: str) -> str | None:
@@ -330,21 +342,28 @@ class Store:
             certificate, key = generate()
             _write(private_path, key)
             _write(public_path, certificate)
-        return public_path.read_bytes(), private_path.read_bytes()
+        return _read_pem(public_path), _read_pem(private_path)
 
     def _read_or_create(self, name: str, generate: Callable[[], bytes]) -> bytes:
         """Return a secret, without an editor's byte-order mark. Raise Failure if its file has none."""
         path = self.root / name
         if not path.exists():
             _write(path, generate())
+        return _read_secret(path).encode()
+
+
+def _read_secret(path: pathlib.Path) -> str:
+    secret = secret_file.read(path)
+    if not secret:
         hint = "write the secret into it, or delete it to have a new one generated; then run `rpiomega apply`"
-        try:
-            secret = path.read_bytes().decode("utf-8-sig").strip()
-        except UnicodeDecodeError:
-            raise Failure(f"{path} on the master is not UTF-8 text", hint) from None
-        if not secret:
-            raise Failure(f"{path} on the master is empty", hint)
-        return secret.encode()
+        raise Failure(f"{path} on the master is empty, or not UTF-8 text", hint)
+    return secret
+
+
+def _read_pem(path: pathlib.Path) -> bytes:
+    """Return a key or certificate. Raise Failure for an empty file, which would replace a node's working copy."""
+    _read_secret(path)
+    return path.read_bytes()
 
 
 def _docker_login(registry: str, user: str, password: str) -> dict[str, Any]:

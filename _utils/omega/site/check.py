@@ -19,6 +19,9 @@ from omega.site import nodes as site_nodes
 TOP = "rpiomega"
 SCALARS = {"string": str, "integer": int, "boolean": bool}
 CONTAINERS = {"section": dict, "mapping": dict, "list": list}
+# YAML also ends a line at U+0085, U+2028 and U+2029.
+_CONTROL_CHARACTER = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u2028\u2029]")
+_SLOT = "__slot__:"  # Salt calls the function that follows (docs.saltproject.io, "Slots")
 
 
 class PillarProblem(NamedTuple):
@@ -129,12 +132,31 @@ def _check_scalar(value: Any, spec: dict[str, Any], path: str) -> Iterator[Pilla
         )
     elif "min" in spec and not spec["min"] <= value <= spec["max"]:
         yield PillarProblem(path, "range", f"{value} is out of range; use {spec['min']} to {spec['max']}")
-    elif "pattern" in spec and not all(_matches(text, spec) for text in mask.texts_in(value)):
-        yield PillarProblem(path, "format", f"{_display(value, spec)} is not {spec['expected']}; {spec['hint']}")
+    elif "pattern" in spec and (violation := format_violation(value, spec)):
+        cause, hint = violation
+        yield PillarProblem(path, "format", f"{_display(value, spec)} {cause}; {hint}")
+
+
+def format_violation(value: Any, spec: dict[str, Any]) -> tuple[str, str] | None:
+    """Return (cause, hint) if a text in a value is invalid, or would not stay text in an SLS or a configuration file.
+
+    :param spec: the fields of `rpiomega.site.values.StringFormat`
+    """
+    for text in mask.texts_in(value):
+        if control := _CONTROL_CHARACTER.search(text):
+            return f"has the control character U+{ord(control[0]):04X}", "remove it"
+        if not spec.get("multiline") and ("\n" in text or "\r" in text):
+            if _matches(" ".join(text.split()), spec):
+                return "has a line break", "write it on one line, not as a YAML block"
+            return f"has a line break, and is not {spec['expected']}", spec["hint"]
+        if text.startswith(_SLOT):
+            return f"begins with {_SLOT}, which Salt would run as a function", "choose another value"
+        if not _matches(text, spec):
+            return f"is not {spec['expected']}", spec["hint"]
+    return None
 
 
 def _matches(value: str, spec: dict[str, Any]) -> bool:
-    """Return whether a string is valid, by the rules of `rpiomega.site.values.StringFormat`."""
     if not re.fullmatch(spec["pattern"], value):
         return False
     if spec.get("max_bytes") and len(value.encode("utf-8", "surrogatepass")) > spec["max_bytes"]:

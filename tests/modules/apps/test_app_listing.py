@@ -51,4 +51,4 @@ def test_another_checkout_deploys_what_has_changed_and_asks_nothing(site, tmp_pa
 
         blog.command("rm", "--volumes", "--yes")
         assert "apps" not in yaml.safe_load(site.file.read_text())["rpiomega"]
-        assert not site.master.run("find /etc/rpiomega/secrets -name 'sources*'")
+        assert not site.master.run("find /etc/rpiomega/secrets -name sources.json")

@@ -3,6 +3,7 @@
 import mmap
 import os
 import pathlib
+import shutil
 import subprocess
 import time
 
@@ -10,7 +11,7 @@ import pytest
 
 from omega.apps.node import replicas
 from omega.apps.node.checkpoints import scope, store
-from omega.apps.node.checkpoints.model import POOL, UPDATE
+from omega.apps.node.checkpoints.model import FAILED, POOL, UPDATE
 from omega.apps.node.replicas import ReplicationError
 from omega.apps.node.runtime import App
 from omega.apps.trees import Tree
@@ -219,3 +220,31 @@ def test_a_checkpoint_returns_the_data_and_the_standby_follows(primary, standby,
     for folder in (primary.live, standby.path(standby.newest)):
         assert {path.name: path.read_text() for path in pathlib.Path(folder).iterdir()} == {"rows": "old"}
     assert not os.path.exists(checkpoint.location)
+
+
+def test_a_checkpoint_returns_although_a_failed_version_has_filled_the_pool(primary, tmp_path, monkeypatch):
+    monkeypatch.setattr(layout, "APP_RUNTIME", str(tmp_path))
+    monkeypatch.setattr(layout, "APP_DATA", str(tmp_path / "unmounted"))
+    monkeypatch.setattr(scope, "foreign_claims", lambda app: [])
+    (tmp_path / "primary").mkdir()
+    live = pathlib.Path(primary.live)
+    old = {"rows": os.urandom(5_000_000), "db/table": os.urandom(5_000_000)}
+    (live / "db").mkdir(0o750)
+    for name, content in old.items():
+        (live / name).write_bytes(content)
+    os.link(live / "rows", live / "db/link")
+    app = App("primary")
+    trees = [Tree(scope.folder_of("primary"))]
+    checkpoint = store.save(app, store.create(app, POOL, UPDATE, trees))
+
+    shutil.rmtree(live / "db")
+    (live / "rows").write_text("converted")
+    assert subprocess.run(["dd", "if=/dev/zero", f"of={live}/dump", "bs=1M"], check=False).returncode
+    failed = store.save(app, store.create(app, POOL, FAILED, trees))
+    store.rewind(app, checkpoint, 0.0)
+
+    assert {name for name, content in old.items() if (live / name).read_bytes() == content} == old.keys()
+    assert (live / "rows").samefile(live / "db/link")
+    assert (live / "db").stat().st_mode & 0o777 == 0o750
+    assert sorted(os.listdir(live)) == ["db", "rows"]
+    assert sorted(os.listdir(failed.location)) == ["dump", "rows"]

@@ -251,7 +251,7 @@ def look_after(_app):
     threading.main_thread().join(0.5)
     print(revisions.ask_peers(revisions.Applied(peers=["peer"])))
 
-revisions._ask = str
+revisions._ask = lambda address, _key: address
 runtime.app_names = lambda: ["shop"]
 autostart.look_after = look_after
 autostart.main()

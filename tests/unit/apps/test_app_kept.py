@@ -40,7 +40,7 @@ def copy_in(checkpoint, path):
 def stage(node, version, *paths):
     """Return the options that restore a backup in which the app's folder and these paths have the file `day`."""
     trees = proposals.for_backup(
-        node.app.installed(), version, [Tree(str(path)) for path in (node.folder, *paths)]
+        node.app.installed(), version, [Tree(str(path)) for path in (node.folder, *paths)], []
     ).trees
     incoming = store.open_incoming("shop", trees, "a", 100.0)
     for tree in trees:

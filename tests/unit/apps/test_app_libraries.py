@@ -10,7 +10,7 @@ from test_app_checkpoints import activate, create_node
 from test_app_kept import copy_in, write
 
 from omega.apps.node import file_servers, kept, release
-from omega.apps.node.checkpoints import proposals, store
+from omega.apps.node.checkpoints import libraries, proposals, store
 from omega.apps.node.checkpoints.libraries import UNDECIDED
 from omega.apps.node.checkpoints.model import ASIDE
 from omega.apps.node.release import ReleaseOptions
@@ -62,10 +62,10 @@ class Album:
             write(self.path / f"2026/{number}.jpg.xmp")
 
 
-def restore(node, version, saved):
+def restore(node, version, saved, media=()):
     """Do the node's part of `restore app` for a backup with these files. Return the number of the added ones."""
     contents = [Tree(str(node.folder)), Tree(str(node.root), ["APP_DATA"])]
-    proposal = proposals.for_backup(version, version, contents)
+    proposal = proposals.for_backup(version, version, contents, media)
     incoming = store.open_incoming("shop", [*proposal.trees, *proposal.libraries], "a", 100.0)
     for tree in incoming.trees:
         copy_in(incoming, tree.path).mkdir(parents=True, exist_ok=True)
@@ -104,6 +104,15 @@ def test_a_failed_update_leaves_it_too_unless_a_label_calls_it_own_data(node, sp
         assert photo.exists() == stays
 
 
+def test_photos_are_found_below_more_folders_than_a_sample_has(node, monkeypatch):
+    """Immich gives each user two levels of 256 folders."""
+    monkeypatch.setattr(libraries, "SAMPLE_SIZE", 40)
+    album = Album(node, "volume")
+    for number in range(60):
+        write(album.path / f"ada/{number:02x}/{number:02x}/{number}.jpg")
+    assert libraries.find_unnamed(album.version("old")) == {str(album.path)}
+
+
 def test_a_few_pictures_beside_settings_are_no_library(node):
     album = Album(node, "volume")
     for name in ("logo.png", "icon.png", "settings.json"):
@@ -120,7 +129,7 @@ def test_no_release_passes_over_the_database_in_a_guessed_library_unasked(node):
     for proposal in (
         proposals.for_update(version),
         proposals.for_checkpoint(version, checkpoint),
-        proposals.for_backup(version, version, [Tree(str(node.folder))]),
+        proposals.for_backup(version, version, [Tree(str(node.folder))], []),
     ):
         assert list(proposal.lacking) == [str(album.path)]
 
@@ -136,6 +145,15 @@ def test_a_restore_adds_what_a_library_lacks_and_replaces_nothing(node, spelling
     restore(node, version, [album.path / name for name in saved])
     found = {os.path.relpath(path, album.path): Path(path).read_text() for path, _ in Tree(str(album.path)).files()}
     assert found == dict.fromkeys(saved, "saved") | dict.fromkeys(remaining, "present")
+
+
+@pytest.mark.parametrize("spelling", SPELLINGS)
+def test_a_restore_knows_a_library_by_its_backup_when_most_photos_are_lost(node, spelling):
+    album = Album(node, spelling)
+    present = [write(album.path / name, "present") for name in ("new.jpg", "captions.txt", "index.json")]
+    written = "files" if spelling == "external volume" else str(album.path)
+    assert restore(node, album.version("old"), [album.path / "lost.jpg", album.path / "captions.txt"], [written]) == 1
+    assert [path.read_text() for path in present] == ["present"] * 3
 
 
 @pytest.mark.parametrize("is_in_the_folder", [False, True])

@@ -169,7 +169,7 @@ def test_an_update_stays_known_while_its_registry_is_down_and_a_fixed_image_has_
 
     fixed = dataclasses.replace(version(image="db@sha256:1"), fixed_images=["db@sha256:1"])
     apps = [version(image="old@sha256:1"), version(image="new@sha256:2"), version(image="local"), fixed]
-    monkeypatch.setattr(runtime, "versions", lambda skip_newer: apps)
+    monkeypatch.setattr(runtime, "versions", lambda skip_unreadable: apps)
     monkeypatch.setattr(tag_history, "_path", lambda version: str(tmp_path / version.id))
     for answer in (lambda *_: registry.Manifest("sha256:2", []), unreachable):
         monkeypatch.setattr(registry, "read_manifest", answer)
@@ -192,4 +192,4 @@ def test_a_damaged_version_is_not_taken_for_a_first_deployment_and_stops_no_othe
     files.write(app.version_file, text)
     with pytest.raises(Failure):
         app.installed()
-    assert [version.name for version in runtime.versions()] == ["blog"]
+    assert [version.name for version in runtime.versions(skip_unreadable=True)] == ["blog"]

@@ -1,5 +1,6 @@
 """Builds: the context, the registry's secrets, placement by architecture, and the collection of old images."""
 
+import base64
 import datetime
 import io
 import os
@@ -94,6 +95,22 @@ def test_an_eviction_replaces_the_pull_password_and_that_of_a_manager_all_secret
     assert delete_pull_password(board)
     changed = {name for name, value in secrets().items() if value != before[name]}
     assert changed == ({"pull", "push", "ca", "cert", "key"} if manager else {"pull"})
+
+
+@pytest.mark.parametrize("change", [{"manager": {"address": "10.0.0.2"}}, {}], ids=["demoted", "removed"])
+def test_a_former_manager_cannot_push(tmp_path, change):
+    store = Store(tmp_path)
+    store.consul_for(SITE, "master")
+    (tmp_path / built_images.ENABLED).touch()
+    others = {"master": SITE["nodes"]["master"], "second": {"address": "10.0.0.4", "roles": ["manager"]}}
+    before = store.registry_for({"nodes": SITE["nodes"] | others}, "master")["passwords"]
+    assert store.registry_for({"nodes": others | SITE["nodes"]}, "master")["passwords"] == before
+
+    site = {"nodes": others | change}
+    after = store.registry_for(site, "master")["passwords"]
+    assert (after["push"] != before["push"], after["pull"]) == (True, before["pull"])
+    (login,) = store.registry_for(site, "second")["logins"]["push"]["auths"].values()
+    assert base64.b64decode(login["auth"]).decode() == f"push:{after['push']}"
 
 
 def test_the_registry_is_backed_up_unless_it_is_excluded():

@@ -63,6 +63,11 @@ def test_a_configuration_that_samba_cannot_read_is_not_taken_for_no_shares(samba
         file_servers.shares()
 
 
+def test_a_setting_that_samba_only_criticizes_blocks_nothing(samba):
+    samba.write_text("[global]\nunix password sync = yes\n[media]\npath = /srv/media\n")
+    assert file_servers.shares() == {"/srv/media": "Samba"}
+
+
 def test_the_nfs_server_is_asked(install):
     install("exportfs", f"printf %s '{EXPORTS}'")
     assert file_servers.shares() == {"/srv/nfs/my films": "NFS", "/srv/nfs/scans": "NFS"}

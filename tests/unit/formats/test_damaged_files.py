@@ -1,5 +1,6 @@
 """A stored file that cannot be read is a finding with a safe hint, and never counts as absent."""
 
+import json
 import os
 import shlex
 import subprocess
@@ -18,7 +19,8 @@ from omega.apps.node.checkpoints.model import COPY, Checkpoint
 from omega.apps.records import history, placement_history, record_store
 from omega.apps.records.record_store import AppRecord, DamagedRecord
 from omega.apps.records.source_store import read_summary
-from omega.backup import repositories
+from omega.backup import facts, plan, repositories
+from omega.backup.settings import BackupSettings
 from omega.core import files, formats, layout, schema
 from omega.core.errors import Failure
 from omega.master.unattended import journal as unattended
@@ -132,6 +134,8 @@ def test_a_damaged_list_is_not_started_afresh(secrets, tmp_path, content):
         "/var/lib/rpiomega/originals/blog.json",
         "/var/lib/rpiomega/backup/restores/front_db.json",
         "/etc/rpiomega/backup/repositories.json",
+        "/var/lib/rpiomega/backup/snapshots-disk.json",
+        "/srv/rpiomega-data/blog/.rpiomega.json",
     ],
 )
 def test_a_node_reports_its_own_files(tmp_path, file):
@@ -174,6 +178,28 @@ def test_no_rollback_takes_the_data_of_a_neighbour_whose_version_is_damaged(secr
     file.write_text("{")
     with pytest.raises(Failure, match="wiki.* is damaged"):
         scope.foreign_claims("blog")
+
+
+def test_a_backup_fails_for_an_app_whose_version_is_damaged_and_no_restore_takes_its_data(secrets):
+    file = Path(runtime.App("wiki").version_file)
+    file.parent.mkdir(parents=True)
+    file.write_text("{")
+    (failed,) = plan.plan(facts.gather(None, []), BackupSettings("pi1", paths=())).failed
+    assert (failed.name, failed.hint) == ("wiki", "rpiomega apply")
+    with pytest.raises(Failure, match="wiki.* is damaged"):
+        runtime.installed_mounts()
+
+
+@pytest.mark.parametrize("content", ["", "{", "1", '{"stopped": 1}'])
+def test_data_with_a_damaged_state_is_not_taken_for_that_of_a_new_app(secrets, content):
+    app = runtime.App("blog")
+    Path(app.folder).mkdir(parents=True)
+    file = Path(app.folder, runtime.STATE_FILE)
+    file.write_text(content)
+    app.update_data_state(stopped=[])  # as `restart` does, which is the finding's hint
+    assert json.loads(file.read_text())["deployed"]
+    with pytest.raises(Failure, match="is damaged"):
+        storage.last_writer("blog")
 
 
 def test_removing_an_app_spares_the_kept_data_of_a_damaged_record(secrets):

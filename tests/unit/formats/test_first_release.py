@@ -21,6 +21,9 @@ from omega.core import layout, mounts
 from omega.plans import deploy, rollback
 from omega.site import check
 from omega.site import file as site_file
+from rpiomega.actions import master_archive
+from rpiomega.backup.archive import encrypted
+from rpiomega.remote.session import Session
 from rpiomega.site import load
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -112,6 +115,20 @@ def test_the_site_opens_on_the_workstation_and_on_the_master(secrets):
     assert check.problems(site_file.read(str(folder)), schema) == []
 
 
+def test_a_master_archive_returns_the_site_and_the_records(secrets, tmp_path):
+    """write_first_archive.py has created it."""
+    passphrase = tmp_path / "passphrase"
+    passphrase.write_text("a sample passphrase")
+    passphrase.chmod(0o600)
+    source = encrypted.read(STORED.with_name("first_archive.age"))
+    archive = master_archive.load(Session(tmp_path / "site.sls"), source, passphrase)
+
+    assert load(tmp_path / "site.sls", files=False).swarm.spec.task_history == 3
+    for path in filter(Path.is_file, Path(secrets).rglob("*")):
+        assert archive.read(f"{layout.SECRETS}/{path.relative_to(secrets)}") == path.read_bytes()
+    assert record_store.parse(archive.read(f"{layout.SECRETS}/stacks/blog.json").decode()).ingress_option == "diary"
+
+
 def test_a_shared_path_stays_out_of_the_backups_until_its_label_changes(node, monkeypatch):
     films = f"{node.root}/films"
     volume = backup_facts.Volume(films, path=films)
@@ -160,6 +177,33 @@ def test_kept_data_is_listed_and_no_file_is_lost(node):
     listed = kept.read_all()
     first_release.adopt({})
     assert kept.read_all() == listed
+
+
+def test_the_copies_outside_an_apps_data_are_listed_where_they_are(node, monkeypatch):
+    monkeypatch.setattr(layout, "BACKUP_SETTINGS", f"{node.root}/settings.json")
+    Path(layout.BACKUP_SETTINGS).write_text(json.dumps({"paths": [f"{node.root}/home"]}))
+    node.add_container("files", Mounts=[{"Type": "bind", "Source": str(node.root / "APP_DATA")}])
+    node.add_container("player", Mounts=[{"Type": "bind", "Source": str(node.root / "music")}])
+    originals = ["home/ada/notes.txt", "music/album/song.mp3", f"{node.add_volume('wiki')}/pages/start"]
+    copies = [node.root / f"{name}.before-restore-20270101T120000Z" for name in originals]
+    copies.append(node.root / ".rpiomega-moving-photos")  # of an interrupted move
+    for copy in copies:
+        copy.parent.mkdir(parents=True, exist_ok=True)
+        copy.write_text("kept")
+    first_release.adopt({})
+    listed = [item.path for item in kept.read_all() if item.reason == "replaced" and not item.path.endswith(".dump")]
+    assert sorted(listed) == sorted(map(str, copies))
+
+
+def test_deleting_a_copy_that_is_a_link_spares_what_it_leads_to(node):
+    copy = Path(f"{node.add_volume('wiki')}.before-restore-20270101T120000Z")
+    copy.symlink_to(node.root / "photos")
+    for _ in range(2):
+        first_release.adopt({})
+    (name,) = [item.name for item in kept.read_all() if "wiki" in item.name or "photos" in item.name]
+    kept.delete_replaced(name)
+    assert (node.root / "photos/one.jpg").exists()
+    assert not copy.is_symlink()
 
 
 def test_a_node_that_an_app_has_left_lists_its_host_data(node):

@@ -160,7 +160,7 @@ def test_a_newer_app_does_not_start_and_its_state_says_why(name):
     with pytest.raises(formats.NewerFormat):
         supervisor.start_once(runtime.App("blog"))
     assert example.file in inspection.states()["blog"].problem
-    assert journal.apps() or runtime.installed_mounts(skip_newer=True) == {}  # as for the start of another app
+    assert journal.apps() or runtime.versions(skip_unreadable=True) == []  # as for the start of another app
 
 
 def test_no_checkpoint_expires_beside_a_newer_one():

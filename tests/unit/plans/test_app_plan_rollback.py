@@ -213,10 +213,12 @@ def test_after_a_move_a_rollback_names_the_node_of_its_checkpoint(cluster):
     move(cluster, "b")
     with pytest.raises(Refused) as refused:
         roll_back(cluster, with_data=True)
-    assert f"rpiomega move {APP} --to a" in refused.value.hint
+    commands = f"rpiomega move {APP} --to a && rpiomega rollback {APP} 1 --with-data && rpiomega move {APP} --to b"
+    assert commands in refused.value.hint
     move(cluster, "a")
-    roll_back(cluster, with_data=True)
-    assert writers(cluster.nodes["a"]) == {OLD}
+    roll_back(cluster, version="1", with_data=True)
+    move(cluster, "b")
+    assert writers(cluster.nodes["b"]) == {OLD}
 
 
 def test_a_rollback_starts_neither_on_other_data_than_was_asked_for_nor_on_none(cluster):

@@ -96,7 +96,7 @@ def test_a_replaced_node_does_not_get_an_app_that_runs_elsewhere(monkeypatch, ho
     cluster.labels = {naming.label_of(APP): holder}
     cluster.down = set(down)
     monkeypatch.setattr(action, "SshCluster", lambda session: cluster)
-    monkeypatch.setattr(records, "read", lambda session: {APP: cluster.record})
+    monkeypatch.setattr(records, "read_texts", lambda session: {APP: cluster.record.to_text()})
     assert (FOLDER in action.data_of_other_nodes(None, "a")) == is_skipped
 
 
@@ -121,6 +121,6 @@ def test_a_new_card_may_get_only_the_paths_that_its_own_apps_write(monkeypatch):
     ]
     mounts.append({"type": "bind", "source": "/etc/ssh", "target": "/keys", "read_only": True})
     next(iter(record.version.services.values()))["volumes"] = mounts
-    monkeypatch.setattr(records, "read", lambda session: {APP: record})
+    monkeypatch.setattr(records, "read_texts", lambda session: {APP: record.to_text(), "damaged": "{"})
     assert [path for path in action.allowed_paths(None, "a") if not path.startswith(FOLDER)] == ["/etc/pihole"]
     assert not action.allowed_paths(None, "b")

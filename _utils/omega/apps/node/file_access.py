@@ -103,7 +103,7 @@ class MountAccess:
         for path in (self.app.folder, source):
             if disk := runtime.absent_disk(path, version.disks.get(path, "")):
                 raise Refused("no_disk", f"the disk at {disk} is not mounted", f"connect it, then: sudo mount {disk}")
-        installed = [mount for of_app in runtime.installed_mounts().values() for mount in of_app]
+        installed = runtime.installed_mounts()
         self.root = mounts.resolve_trusted(source, installed)
         if not os.path.lexists(self.root):
             raise Refused("no_data", f"{source} is missing", f"rpiomega restore app {file.app}")

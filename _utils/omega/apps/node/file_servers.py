@@ -25,7 +25,7 @@ def shares() -> dict[str, str]:
 
 
 def _samba_shares() -> list[str]:
-    configuration = _ask("testparm", "--suppress-prompt", "--verbose")
+    configuration = _ask("testparm", "--suppress-prompt", "--verbose", "--skip-logic-checks")  # smbd ignores those
     paths = _values("path", configuration)
     # A desktop's file manager shares folders this way: net(8), "USERSHARE".
     if any(os.path.isdir(folder) and os.listdir(folder) for folder in _values("usershare path", configuration)):

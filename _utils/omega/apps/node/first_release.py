@@ -19,13 +19,12 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 
 from omega.apps import naming
-from omega.apps.node import runtime
+from omega.apps.node import kept, runtime
 from omega.apps.node.checkpoints import aside, store
 from omega.apps.node.checkpoints.model import ASIDE, MOVED, RESTORE, Checkpoint
 from omega.apps.node.runtime import App
-from omega.apps.trees import Tree
-from omega.core import files, layout, mounts
-from omega.core.service_data import NETWORK_FILE_SYSTEMS
+from omega.apps.trees import Tree, outermost
+from omega.core import files, layout, mounts, service_data
 
 NEEDS = "/var/lib/rpiomega/needs"  # now `layout.APP_REQUIREMENTS`; each node of the first release has it
 _MOVED = re.compile(r"\.moved(-\d+)?$")
@@ -58,7 +57,7 @@ def adopt(host_data: Mapping[str, list[str]]) -> None:
             _adopt_observations(name)
             _adopt_copies(name, [copy for path in paths for copy in _copies_of(path)])
     _adopt_dumps()
-    _link_copies_of_stacks()
+    _link_other_copies([path for paths in roots.values() for path in paths])
     os.sync()
     disks = {path: "" for paths in roots.values() for path in [layout.APP_DATA, *paths]}
     disks |= {path: disk for version in runtime.versions() for path, disk in version.disks.items()}
@@ -92,7 +91,7 @@ def _data_roots(host_data: Mapping[str, list[str]]) -> dict[str, list[str]]:
 
 def _is_on_share(path: str) -> bool:
     known = mounts.known("1")
-    return known.get(mounts.mount_point(path, known)) in NETWORK_FILE_SYSTEMS
+    return service_data.is_share(known.get(mounts.mount_point(path, known), ""))
 
 
 def _adopt_checkpoints(app: str) -> None:
@@ -131,11 +130,12 @@ def _copies_of(root: str) -> Iterator[FormerCopy]:
 
 def _entries(root: str) -> Iterator[str]:
     """Yield the paths below a directory, but not those inside a copy, kept data or a share."""
-    shares = {point for point, kind in mounts.known("1").items() if kind in NETWORK_FILE_SYSTEMS}
+    skipped = {point for point, kind in mounts.known("1").items() if service_data.is_share(kind)}
+    skipped.update(_own_folders())
     for directory, directories, names in os.walk(root):
         yield from (os.path.join(directory, name) for name in (*directories, *names))
         for name in list(directories):
-            if name == naming.KEPT_ON_DISK or _BEFORE_RESTORE.search(name) or f"{directory}/{name}" in shares:
+            if name == layout.KEPT_ON_DISK or _BEFORE_RESTORE.search(name) or os.path.join(directory, name) in skipped:
                 directories.remove(name)
 
 
@@ -171,21 +171,31 @@ def _adopt_dumps() -> None:
         os.rename(path, _free_entry(os.path.basename(path)))
 
 
-def _link_copies_of_stacks() -> None:
-    """List the copies that restores have left beside Docker's volumes and the containers' bind mounts."""
-    volumes = runtime.engine("GET", "/volumes")["Volumes"] or []
-    directories = {volume["Mountpoint"] for volume in volumes}
+def _link_other_copies(data_roots: list[str]) -> None:
+    """List what restores have left outside the apps' data, and the partial copies of moves. They stay in place."""
+    found = [os.path.join(os.path.dirname(root), f".rpiomega-moving-{os.path.basename(root)}") for root in data_roots]
+    for directory in outermost(_restorable_directories()):
+        found += glob.glob(f"{glob.escape(directory)}.before-restore-*")
+        found += filter(_BEFORE_RESTORE.search, _entries(directory))
+    listed = {item.path for item in kept.read_all()}
+    for path in sorted(set(filter(os.path.lexists, found)) - listed):
+        os.symlink(path, _free_entry("-".join(path.split("/")[-2:])))
+
+
+def _restorable_directories() -> set[str]:
+    """Return the real paths of what the backups have: `backup.paths`, Docker's volumes and the bind mounts."""
+    paths = json.loads(files.read(layout.BACKUP_SETTINGS) or "{}").get("paths") or []
+    paths += [volume["Mountpoint"] for volume in runtime.engine("GET", "/volumes")["Volumes"] or []]
     for container in runtime.engine("GET", "/containers/json?all=true"):
-        directories.update(mount["Source"] for mount in container["Mounts"] if mount["Type"] == "bind")
-    linked = {os.path.realpath(entry) for entry in glob.glob(f"{layout.REPLACED}/*")}
-    for directory in sorted(directories):
-        if _is_on_share(directory):
-            continue
-        for pattern in (".before-restore-*", "/.before-restore-*"):
-            for path in map(os.path.realpath, glob.glob(glob.escape(directory) + pattern)):
-                if path not in linked:
-                    os.symlink(path, _free_entry("-".join(path.split("/")[-2:])))
-                    linked.add(path)
+        sources = [mount["Source"] for mount in container["Mounts"] if mount["Type"] == "bind"]
+        paths += [source for source in sources if not service_data.is_system_path(source)]
+    real = {os.path.realpath(path) for path in paths if not _is_on_share(path)}
+    return {path for path in real if not any(service_data.within(path, folder) for folder in _own_folders())}
+
+
+def _own_folders() -> list[str]:
+    """The checkpoints and replicas in these have copies of the copies."""
+    return [os.path.realpath(folder) for folder in (layout.APP_DATA, layout.POOL)]
 
 
 def _free_entry(name: str) -> str:

@@ -13,7 +13,6 @@ from dataclasses import replace
 from typing import Any
 
 from omega.apps import mounts as app_mounts
-from omega.apps import naming
 from omega.apps.version import AppVersion
 from omega.core import layout, mounts, service_data
 from omega.core.service_data import within
@@ -24,9 +23,13 @@ _DISK_KINDS = re.compile(r"bcachefs|btrfs|exfat|ext[234]|f2fs|fuse\.mergerfs|fus
 
 def with_covers(version: AppVersion) -> AppVersion:
     """Return a version whose containers on this node see an empty directory in place of each disk's kept data."""
+    table = mounts.table().values()
+    shares = [item.point for item in table if service_data.is_share(item.kind)]
+    disks = [item.point for item in table if _is_data_disk(item)]
+    folders = {alias for disk in disks for alias in mounts.aliases(f"{disk}/{layout.KEPT_ON_DISK}")}
     services = {}
     for name, service in version.services.items():
-        targets = {target for mount in service["volumes"] for target in _targets(version, mount)}
+        targets = {target for mount in service["volumes"] for target in _targets(version, mount, folders, shares)}
         targets -= {mount["target"] for mount in service["volumes"]}
         covers = [_cover(version.name, target) for target in sorted(targets)]
         services[name] = {**service, "volumes": [*service["volumes"], *covers]}
@@ -39,16 +42,12 @@ def _cover(app: str, target: str) -> dict[str, Any]:
     return {"type": "bind", "source": source, "target": target, "bind": {"create_host_path": True}}
 
 
-def _targets(version: AppVersion, mount: dict[str, Any]) -> list[str]:
-    """Return the paths in the container at which a mount lets it change kept data."""
+def _targets(version: AppVersion, mount: dict[str, Any], folders: set[str], shares: list[str]) -> list[str]:
+    """Return the paths in the container at which a mount lets it change the `folders` of kept data."""
     source = _writable_source(version, mount)
     if not source:
         return []
-    table = mounts.table().values()
-    shares = [item.point for item in table if item.kind.removeprefix("fuse.") in service_data.NETWORK_FILE_SYSTEMS]
     real = app_mounts.real_path(source, shares)  # an app must stop even if a share hangs
-    disks = [item.point for item in table if _is_data_disk(item)]
-    folders = {alias for disk in disks for alias in mounts.aliases(f"{disk}/{naming.KEPT_ON_DISK}")}
     reached = [folder for folder in folders if folder != real and within(folder, real)]
     reached = [folder for folder in reached if not os.path.isfile(os.path.dirname(folder))]  # a file's bind mount
     return [os.path.join(mount["target"], os.path.relpath(folder, real)) for folder in reached]

@@ -22,7 +22,7 @@ from omega.apps.trees import covered
 from omega.apps.version import ALWAYS, ONCE, AppVersion, ProjectFile
 from omega.core import files, layout, mount_health, mounts
 from omega.core.schema import Name
-from omega.core.service_data import DISPOSABLE, NETWORK_FILE_SYSTEMS, has_content, is_system_path, within
+from omega.core.service_data import DISPOSABLE, has_content, is_share, is_system_path, within
 
 SUPERVISOR_SCRIPT = "/usr/local/lib/rpiomega/supervisor.sh"
 COMPOSE_PLUGINS = ("/usr/*/docker/cli-plugins/docker-compose", "/usr/local/*/docker/*/docker-compose")
@@ -137,7 +137,7 @@ def _inspect(version: AppVersion, is_import: bool) -> NodeReport:
 
 
 def _is_on_share(path: str) -> bool:
-    return mounts.known("1").get(_mount_point(path)) in NETWORK_FILE_SYSTEMS
+    return is_share(mounts.known("1").get(_mount_point(path), ""))
 
 
 def _external_networks(version: AppVersion) -> tuple[list[str], list[str]]:
@@ -243,7 +243,8 @@ def _software_problems(version: AppVersion) -> Iterator[str]:
 
 def _data_problems(app: App, version: AppVersion) -> Iterator[str]:
     """Yield the absent disks, and the lost data that a deployment would replace with an empty directory."""
-    previous = app.installed() if app.data_state().version else None
+    state = app.data_state()
+    previous = app.installed() if state.version or state.is_damaged else None
     disks = dict(version.disks)
     if previous:
         disks.update(previous.disks)

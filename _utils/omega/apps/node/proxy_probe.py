@@ -22,7 +22,7 @@ PARALLEL_REQUESTS = 8
 @dataclass(frozen=True)
 class PageRequest:
     """
-    ``GET /`` for a `host` name, sent to a `port` of an `address` or of a `container` on this machine.
+    ``GET`` of a `path` for a `host` name, sent to a `port` of an `address` or of a `container` on this machine.
 
     :param client_scheme: if the request is the one that a proxy would pass on: the scheme that its client has used
     """
@@ -33,6 +33,7 @@ class PageRequest:
     address: str = ""
     container: str = ""
     client_scheme: str = ""
+    path: str = "/"
 
 
 @dataclass(frozen=True)
@@ -78,7 +79,7 @@ def _get(address: str, request: PageRequest) -> PageAnswer:
             connection.sock = ssl._create_unverified_context().wrap_socket(
                 connection.sock, server_hostname=request.host
             )
-        connection.request("GET", "/", headers=headers)
+        connection.request("GET", request.path, headers=headers)
         with connection.getresponse() as response:
             is_page = response.headers.get_content_type() == "text/html"  # anything else may be an endless stream
             title = re.search(rb"<title[^<>]*>([^<]*)", response.read(MAX_BODY) if is_page else b"", re.IGNORECASE)

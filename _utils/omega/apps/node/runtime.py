@@ -124,21 +124,31 @@ def app_names() -> list[str]:
     return sorted(os.listdir(layout.APP_VERSIONS)) if os.path.isdir(layout.APP_VERSIONS) else []
 
 
-def versions(skip_newer: bool = False) -> list[AppVersion]:
+def versions(skip_unreadable: bool = False) -> list[AppVersion]:
     """
-    Return the installed version of each app on this node. A damaged one must not stop the other apps.
+    Return the installed version of each app on this node.
 
-    :param skip_newer: also leave out those of a later release. Not for callers that delete, replace or back up
-    :raises NewerFormat: a later release has installed an app
+    :param skip_unreadable: leave out those that `App.installed` refuses. Not for callers that delete or replace
     """
     found = []
     for name in app_names():
         try:
-            if version := App(name).installed_unless_damaged():
+            if version := App(name).installed():
                 found.append(version)
-        except formats.NewerFormat:
-            if not skip_newer:
+        except Failure:
+            if not skip_unreadable:
                 raise
+    return found
+
+
+def unreadable_versions() -> dict[str, Failure]:
+    """Return {app: why `versions` cannot read it}."""
+    found = {}
+    for name in app_names():
+        try:
+            App(name).installed()
+        except Failure as error:
+            found[name] = error
     return found
 
 
@@ -151,13 +161,14 @@ def absent_disk(path: str, recorded: str = "") -> str:
 
 
 def read_data_state(folder: str) -> DataState:
-    """Return the STATE_FILE in a folder; the defaults if it is absent or damaged. Raise NewerFormat."""
+    """Return the STATE_FILE in a folder. A damaged one must not stop its app. Raise NewerFormat."""
     path = f"{folder}/{STATE_FILE}"
     try:
-        saved = formats.DATA_STATE.loads(files.read(path) or "{}", path)
+        text = files.read(path)
+        saved = formats.DATA_STATE.loads("{}" if text is None else text, path)
         return schema.decode(DataState, saved, STATE_FILE, strict=False)
     except (OSError, ValueError, TypeError):
-        return DataState()
+        return DataState(deployed=time.time())  # so its data is saved before each change
 
 
 class App:
@@ -255,7 +266,7 @@ class App:
         """Change fields of `data_state`, unless this node may not write the app's folder."""
         old = self.data_state()
         new = replace(old, **changes)
-        if new != old and os.path.isdir(self.folder) and not self.is_fenced():
+        if (new != old or old.is_damaged) and os.path.isdir(self.folder) and not self.is_fenced():
             files.write(f"{self.folder}/{STATE_FILE}", formats.DATA_STATE.dumps(asdict(new)), 0o600)
 
     def finished(self, version: AppVersion) -> list[str]:
@@ -330,7 +341,7 @@ class App:
 
         yield from backup_guard.problems(version, backup_guard.served_folder(), bound)
 
-        by_app = installed_mounts(skip_newer=True)
+        by_app = {other.name: app_mounts.of_compose(other.compose) for other in versions(skip_unreadable=True)}
         installed = by_app.pop(self.name, [])
         others = [mount for of_app in by_app.values() for mount in of_app]
         for cause in app_mounts.link_problems(own + bound, others, installed, requirements.hanging_shares()):
@@ -585,9 +596,9 @@ class App:
         return states
 
 
-def installed_mounts(skip_newer: bool = False) -> dict[str, list[app_mounts.Mount]]:
-    """Return the mounts of each app on this node. `skip_newer`: as for `versions`."""
-    return {version.name: app_mounts.of_compose(version.compose) for version in versions(skip_newer)}
+def installed_mounts() -> list[app_mounts.Mount]:
+    """Return the mounts of all apps on this node."""
+    return [mount for version in versions() for mount in app_mounts.of_compose(version.compose)]
 
 
 def _missing_network(version: AppVersion) -> Failure | None:
@@ -596,7 +607,7 @@ def _missing_network(version: AppVersion) -> Failure | None:
         name = network["name"]
         if not network.get("external") or engine("GET", f"/networks/{quote(name)}"):
             continue
-        for other in versions(skip_newer=True):
+        for other in versions(skip_unreadable=True):
             if other.name != version.name and name in groups.defined(other, "networks"):
                 return Failure(f"waits for the network {name} of {other.name}", f"rpiomega start {other.name}")
         for service in version.services.values():

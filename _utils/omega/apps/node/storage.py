@@ -13,7 +13,7 @@ from omega.apps import naming
 from omega.apps.node import replicas
 from omega.apps.node.checkpoints import scope, store
 from omega.apps.node.checkpoints.model import BACKUP, INCOMING, Checkpoint
-from omega.apps.node.runtime import App, AppError, absent_disk, engine
+from omega.apps.node.runtime import STATE_FILE, App, AppError, absent_disk, engine
 from omega.apps.trees import outermost
 from omega.apps.version import AppVersion
 from omega.core import dockerd, files, job, layout, mounts, process
@@ -116,8 +116,13 @@ def set_replication(app: App, mode: str) -> None:
 
 
 def last_writer(name: str) -> str:
-    """Return the ID of the version that has last written an app's data."""
-    return App(name).data_state().version
+    """Return the ID of the version that has last written an app's data. Raise Failure if that is lost."""
+    app = App(name)
+    state = app.data_state()
+    if state.is_damaged:
+        cause = f"{app.folder}/{STATE_FILE} is damaged, so nothing tells which project has written that data"
+        raise Failure(cause, "choose another name with --name; or to start on that data, delete this file")
+    return state.version
 
 
 def measure(paths: list[str]) -> dict[str, int]:

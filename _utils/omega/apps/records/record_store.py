@@ -171,24 +171,23 @@ def parse_all(texts: dict[str, str]) -> dict[str, DeploymentRecord]:
     return {name: parse(text, name) for name, text in texts.items()}
 
 
-def intact_apps(texts: dict[str, str]) -> dict[str, AppRecord]:
-    """Return the apps' records without the damaged ones. Only for callers that decide nothing by an app's absence."""
+def intact(texts: dict[str, str]) -> dict[str, DeploymentRecord]:
+    """Return the records without the damaged ones. Only for callers that decide nothing by an app's absence."""
     records = {}
     for name, text in texts.items():
         with contextlib.suppress(DamagedRecord):
             records[name] = parse(text, name)
-    return only_apps(records)
+    return records
+
+
+def intact_apps(texts: dict[str, str]) -> dict[str, AppRecord]:
+    """Return `intact` without the records of stacks."""
+    return only_apps(intact(texts))
 
 
 def damaged(texts: dict[str, str]) -> list[str]:
     """Return the names of the damaged records."""
-    names = []
-    for name, text in texts.items():
-        try:
-            parse(text, name)
-        except DamagedRecord:
-            names.append(name)
-    return names
+    return sorted(texts.keys() - intact(texts).keys())
 
 
 def only_apps(records: Mapping[str, DeploymentRecord]) -> dict[str, AppRecord]:

@@ -17,6 +17,7 @@ from omega.core import files, formats, schema
 MAX_TOTAL = 16 << 20  # bytes, of all projects; the master's archive holds 32 MiB
 _FILES = "sources.json"
 _SUMMARY = "sources-summary.json"
+_OUTLINE = "outline.json"
 
 
 @dataclass(frozen=True)
@@ -85,6 +86,21 @@ def clear_digest(secrets: str, name: str, digests: Optional[dict[str, str]] = No
     record_store.create_history(secrets, name)
     summary = replace(read_summary(secrets, name), digest="", files=digests or {}, author=author)
     _write_summary(secrets, name, summary)
+
+
+def save_outline(secrets: str, name: str, text: str) -> None:
+    """Keep a record that has only a project's source and the names of its images. It outlasts `rm`."""
+    record_store.create_history(secrets, name)
+    files.write(record_store.history_path(secrets, name, _OUTLINE), text, 0o600, secrets)
+
+
+def read_outline(secrets: str, name: str) -> Optional[record_store.StackRecord]:
+    """Return the record of `save_outline`; None if it is absent or damaged, so that the owner has to be asked."""
+    try:
+        record = record_store.parse(files.read(record_store.history_path(secrets, name, _OUTLINE)) or "", name)
+    except record_store.DamagedRecord:
+        return None
+    return record if isinstance(record, record_store.StackRecord) else None
 
 
 def _write_summary(secrets: str, name: str, summary: SourceSummary) -> None:

@@ -14,7 +14,7 @@ from collections.abc import Collection
 
 from omega.apps import naming
 from omega.apps.trees import Tree, is_directory
-from omega.core import files, mounts, process
+from omega.core import files, layout, mounts, process
 from omega.core.errors import Failure
 from omega.core.service_data import within
 
@@ -28,7 +28,7 @@ def folder_for(app: str, checkpoint_id: str, path: str) -> str:
     # The folder of a replicated app is a mount of the pool, to which data is copied.
     if root in (_root_of(records), os.path.realpath(naming.folder_of(app))):
         return f"{records}/{checkpoint_id}"
-    return os.path.join(root, naming.KEPT_ON_DISK, f"{app}-{checkpoint_id}")
+    return os.path.join(root, layout.KEPT_ON_DISK, f"{app}-{checkpoint_id}")
 
 
 def _root_of(path: str) -> str:

@@ -8,6 +8,8 @@ valid, and can be repeated after a power cut. None deletes a file that the check
 from __future__ import annotations
 
 import abc
+import contextlib
+import fcntl
 import os
 import re
 import stat
@@ -28,6 +30,7 @@ from omega.repository import restic
 
 RESERVE = 500_000_000  # bytes that copies leave free
 CLOCK_SLACK = 0.05  # seconds by which file timestamps may lag behind the system clock
+FICLONE = 0x40049409  # linux/fs.h
 
 
 class Backend(abc.ABC):
@@ -174,6 +177,15 @@ class PoolSnapshot(Backend):
         self._run(["btrfs", "subvolume", "snapshot", "-r", self._live(), self._path(draft)], "btrfs")
         return replace(draft, location=self._path(draft))
 
+    def _copy_back(self, checkpoint: Checkpoint, root: str, live: Tree) -> None:
+        """A clone of a file needs no space. What a failed version wrote is kept, and may have filled the pool."""
+        place = self._place_of(checkpoint, root)
+        for path, status in replace(live, path=place).files():
+            if stat.S_ISREG(status.st_mode):
+                with contextlib.suppress(OSError):  # rsync copies it, as after `chattr +C`
+                    _clone_if_changed(path, status, live.path + path.removeprefix(place))
+        super()._copy_back(checkpoint, root, live)
+
     def _place_of(self, checkpoint: Checkpoint, path: str) -> str:
         return os.path.realpath(checkpoint.location) + path.removeprefix(scope.folder_of(self.app.name))
 
@@ -257,13 +269,20 @@ def _rsync(source: str, target: str, tree: Tree, *more_options: str) -> list[str
     options = [*rsync.OPTIONS, "--inplace", "--no-whole-file", "--sparse"]
     if os.path.isfile(source):
         return ["rsync", *options, source, target]
-    excludes = [f"--exclude=/{_escape(name)}" for name in tree.excluded]
+    excludes = map(rsync.exclude_option, tree.excluded)
     return ["rsync", *options, *more_options, *excludes, f"{source}/", f"{target}/"]
 
 
-def _escape(name: str) -> str:
-    """A backslash escapes only in a pattern that has a wildcard (rsync(1), PATTERN MATCHING RULES)."""
-    return re.sub(r"([*?\[\\])", r"\\\1", name) if re.search(r"[*?\[]", name) else name
+def _clone_if_changed(source: str, status: os.stat_result, target: str) -> None:
+    """Give `target` the content and the mtime of a file. rsync adds the other attributes, and the hard links."""
+    if os.path.lexists(target) and os.lstat(target).st_mtime_ns == status.st_mtime_ns:
+        return
+    aside.require_no_link(target)
+    os.makedirs(os.path.dirname(target), exist_ok=True)
+    files.remove(target)  # it may have become a pipe, or got another hard link
+    with open(source, "rb") as original, open(target, "wb", opener=files.private) as clone:
+        fcntl.ioctl(clone, FICLONE, original.fileno())
+    os.utime(target, ns=(status.st_atime_ns, status.st_mtime_ns))
 
 
 def _existing(trees: list[Tree]) -> list[Tree]:

@@ -11,7 +11,7 @@ import collections
 import contextlib
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 
 from omega.apps import naming, ownership
@@ -23,7 +23,7 @@ from omega.apps.version import AppVersion
 from omega.core import mounts, service_data
 from omega.core.service_data import DISPOSABLE, SHARED, within
 
-SAMPLE_SIZE = 2000  # files, and directories
+SAMPLE_SIZE = 2000  # files; and directories, in each of two orders
 MIN_MEDIA_FILES = 10  # of a library that has other files too
 UNDECIDED = "undecided"  # in `AppVersion.uses`: it was no library when the owner was asked, but may become one
 _LIBRARY_NAME = re.compile(
@@ -53,8 +53,12 @@ def suggest(version: AppVersion, paths: list[str]) -> dict[str, bool]:
     return {path: _seems_library(version, path, others) for path in directories}
 
 
-def find_unnamed(*versions: AppVersion) -> set[str]:
-    """Return the paths of an app's writable mounts that look like libraries now, unless the owner has decided."""
+def find_unnamed(*versions: AppVersion, former: Collection[str] = ()) -> set[str]:
+    """
+    Return the paths of an app's writable mounts that look like libraries now, unless the owner has decided.
+
+    :param former: the real paths that looked like one in a backup
+    """
     found: set[str] = set()
     decided = {scope.folder_of(versions[0].name), naming.folder_of(versions[0].name)}
     for version in versions:
@@ -63,6 +67,7 @@ def find_unnamed(*versions: AppVersion) -> set[str]:
     for version in versions:
         paths = {mount.path for mount in _writable_mounts(version)} - decided - found
         found |= {path for path, is_library in suggest(version, sorted(paths)).items() if is_library}
+        found |= {path for path in paths if os.path.realpath(path) in former}
     return found
 
 
@@ -101,7 +106,7 @@ def _seems_library(version: AppVersion, path: str, others: list[Claim]) -> bool:
     names = _sample(Tree(real).without(inner))
     is_mostly_media = _is_mostly_media(names)
     has_library_name = _is_named(_LIBRARY_NAME, version, path)
-    if any(map(_is_database_name, names)):  # the catalogue of a photo program, or an app's database with its posters
+    if any(map(is_database_name, names)):  # the catalogue of a photo program, or an app's database with its posters
         return is_mostly_media and (has_library_name or not _is_named(_STATE_NAME, version, path))
     if is_mostly_media:
         return True
@@ -109,6 +114,11 @@ def _seems_library(version: AppVersion, path: str, others: list[Claim]) -> bool:
     if real in mounts.known("1") or any(within(real, share) for share in shares):
         return True
     return has_library_name
+
+
+def is_media(names: list[str]) -> bool:
+    """Return whether files with these names are a library, whatever their mount is called."""
+    return _is_mostly_media(names) and not any(map(is_database_name, names))
 
 
 def _is_mostly_media(names: list[str]) -> bool:
@@ -134,12 +144,12 @@ def _is_named(pattern: re.Pattern[str], version: AppVersion, path: str) -> bool:
 
 def has_database(tree: Tree) -> bool:
     """Return whether a tree has a database near its top."""
-    return any(map(_is_database_name, _sample(tree)))
+    return any(map(is_database_name, _sample(tree)))
 
 
 def is_part_of_database(path: str, root: str) -> bool:
     """Return whether a file at this path below `root` would belong to a database."""
-    return _is_in_database_directory(path, root) or _is_database_name(os.path.basename(path))
+    return _is_in_database_directory(path, root) or is_database_name(os.path.basename(path))
 
 
 def joins_database(path: str, root: str) -> bool:
@@ -159,18 +169,20 @@ def _is_in_database_directory(path: str, root: str) -> bool:
     return False
 
 
-def _is_database_name(name: str) -> bool:
+def is_database_name(name: str) -> bool:
+    """Return whether a file with this name is a database, or marks the directory of one."""
     return name in _DATABASE_MARKERS or bool(_DATABASE_FILE.fullmatch(name))
 
 
 def _sample(tree: Tree) -> list[str]:
-    """Return the names of some files, from the top down."""
+    """Return the names of some files: from the top down, then depth-first, since only the leaves may have any."""
     names: list[str] = []
     pending = collections.deque([tree.path])
-    for _ in range(SAMPLE_SIZE):
+    for count in range(SAMPLE_SIZE * 2):
         if not pending or len(names) >= SAMPLE_SIZE:
             break
-        with contextlib.suppress(OSError), os.scandir(pending.popleft()) as entries:
+        directory = pending.popleft() if count < SAMPLE_SIZE else pending.pop()
+        with contextlib.suppress(OSError), os.scandir(directory) as entries:
             for entry in entries:
                 if entry.name.startswith(".") or not tree.covers(entry.path):
                     continue

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Collection
 from dataclasses import dataclass, replace
 
 from omega.apps import ownership
@@ -28,9 +29,9 @@ class _Guess:
     paths: set[str]
 
     @classmethod
-    def of(cls, old: AppVersion, new: AppVersion) -> _Guess:
-        """Look at the writable mounts of both versions."""
-        uses = dict.fromkeys(libraries.find_unnamed(old, new), ownership.LIBRARY)
+    def of(cls, old: AppVersion, new: AppVersion, former: Collection[str] = ()) -> _Guess:
+        """Look at the writable mounts of both versions. `former`: as for `libraries.find_unnamed`."""
+        uses = dict.fromkeys(libraries.find_unnamed(old, new, former=former), ownership.LIBRARY)
         paths = set(map(os.path.realpath, uses))
         return cls(replace(old, uses=old.uses | uses), replace(new, uses=new.uses | uses), paths)
 
@@ -75,18 +76,18 @@ def for_checkpoint(new: AppVersion, checkpoint_id: str) -> Proposal:
     return _by_renaming(proposal, new) if source.kind == ASIDE else _with_place(proposal, old, new)
 
 
-def for_backup(recorded: AppVersion, new: AppVersion, contents: list[Tree]) -> Proposal:
+def for_backup(recorded: AppVersion, new: AppVersion, contents: list[Tree], media: list[str]) -> Proposal:
     """
     Return the proposal for a version that starts on a backup.
 
     :param recorded: the master's version, for a node that has none. After an interrupted release they may differ
-    :param contents: as in `plans.backups.BackupContents`
+    :param contents: like `media`, as in `plans.backups.BackupContents`
     """
     if unusable := requirements.unusable_mount(new):
         raise unusable
     old = App(new.name).installed() or recorded
     available = [scope.resolve(tree) for tree in contents]
-    guess = _Guess.of(old, new)
+    guess = _Guess.of(old, new, [scope.resolve(Tree(path)).path for path in media])
     proposal = guess.explain(scope.for_replacement(guess.old, guess.new, available, fills_gaps=True))
     return _by_renaming(scope.with_additions(proposal, guess.new, available), new)
 

@@ -22,8 +22,6 @@ from omega.core.service_data import DISPOSABLE, SHARED, within
 
 BACKUP_LABEL = "rpiomega.backup"  # see omega.backup.modes
 NOT_BACKED_UP = "its backup mode is `no`"
-_SHARES_IT = "shares it"
-_OTHER_DISK = "it is another file system"
 _COMMON_DIRECTORY = re.compile(r"/(home(/[^/]+)?|media|mnt|opt|root|srv|usr)")
 
 
@@ -47,13 +45,15 @@ class Scope:
 def of(version: AppVersion) -> Scope:
     """Return the scope of a version. Raise Failure if an app could have redirected one of its paths."""
     app = version.name
-    mounted = _own_claims(version)
+    installed = runtime.installed_mounts()
+    mounted = _own_claims(version, installed)
     claims = [*mounted, *foreign_claims(app), *_claims_of_the_node(app, mounted)]
     own = _split_at_mount_points(ownership.own_trees(app, claims))
     data = [claim.path for claim in mounted if claim.path != folder_of(app) and covered(claim.path, own)]
-    libraries = ownership.library_trees(app, claims) + ownership.read_only_trees(_read_only_libraries(version), claims)
+    read_only = [app_mounts.resolve_trusted(path, installed) for path in version.read_only_libraries()]
+    libraries = ownership.library_trees(app, claims) + ownership.read_only_trees(read_only, claims)
     left = ownership.paths_left(app, claims)
-    inner = {claim.path for claim in claims if claim.reason.endswith((_SHARES_IT, _OTHER_DISK))}
+    inner = {claim.path for claim in claims if claim.is_inner_library}
     inner = inner.intersection(left) - {tree.path for tree in libraries}
     return Scope(own, libraries, left, data, ownership.read_only_trees(inner, claims))
 
@@ -140,7 +140,7 @@ def for_departure(version: AppVersion, group: Sequence[str] = ()) -> Proposal:
 
     :param group: the apps that move too, and so lose nothing
     """
-    claims = _own_claims(version)
+    claims = _own_claims(version, runtime.installed_mounts())
     others = [claim for claim in foreign_claims(version.name) if claim.app not in group]
     claims += [*others, *_claims_of_the_node(version.name, claims)]
     roots = [os.path.realpath(root) for root in version.data_roots()]
@@ -162,17 +162,11 @@ def resolve(tree: Tree) -> Tree:
 # -- claims ------------------------------------------------------------------------------------------------
 
 
-def _own_claims(version: AppVersion) -> list[Claim]:
-    installed = [mount for mounted in runtime.installed_mounts().values() for mount in mounted]
+def _own_claims(version: AppVersion, installed: list[app_mounts.Mount]) -> list[Claim]:
     folder, *mounted = ownership.claims_of(version)
     claims = [replace(folder, path=folder_of(version.name))]
     claims += [replace(claim, path=app_mounts.resolve_trusted(claim.path, installed)) for claim in mounted]
     return claims + _external_volumes(version)
-
-
-def _read_only_libraries(version: AppVersion) -> list[str]:
-    installed = [mount for mounted in runtime.installed_mounts().values() for mount in mounted]
-    return [app_mounts.resolve_trusted(path, installed) for path in version.read_only_libraries()]
 
 
 def foreign_claims(app: str) -> list[Claim]:
@@ -182,7 +176,7 @@ def foreign_claims(app: str) -> list[Claim]:
         if name != app and (version := runtime.App(name).installed()):  # a damaged one may write anywhere
             claims += ownership.claims_of(version) + _external_volumes(version)
     for path, server in file_servers.shares().items():
-        claims.append(Claim(path, "", LIBRARY, f"{server} {_SHARES_IT}"))
+        claims.append(Claim(path, "", LIBRARY, f"{server} shares it", is_inner_library=True))
     for path in filter(None, (app_mounts.backup_folder(), layout.APP_DATA, *app_mounts.docker_directories())):
         claims.append(Claim(path, "", LIBRARY, "it belongs to the cluster"))
     hanging = requirements.hanging_shares()
@@ -213,7 +207,7 @@ def _claims_of_the_node(app: str, mounted: Sequence[Claim]) -> Iterator[Claim]:
     for path in filter(_COMMON_DIRECTORY.fullmatch, paths):
         yield Claim(path, "", LIBRARY, "people and other programs write there")
     for point in mounts.known("1").keys() - paths:
-        yield Claim(point, "", LIBRARY, _OTHER_DISK)
+        yield Claim(point, "", LIBRARY, "it is another file system", is_inner_library=True)
     uploads = map(os.path.realpath, (naming.incoming_of(app), naming.replaced_files_of(app)))
     for path in (*uploads, *_on_each_disk(paths)):
         yield Claim(path, app, DISPOSABLE)
@@ -222,7 +216,7 @@ def _claims_of_the_node(app: str, mounted: Sequence[Claim]) -> Iterator[Claim]:
 def _on_each_disk(paths: Iterable[str]) -> list[str]:
     """Return the entries at the top of a file system that are nobody's data, for those paths that are such a top."""
     tops = [path for path in paths if path in mounts.known("1") or os.path.ismount(path)]
-    return [f"{top}/{name}" for top in tops for name in (naming.KEPT_ON_DISK, "lost+found")]
+    return [f"{top}/{name}" for top in tops for name in (layout.KEPT_ON_DISK, "lost+found")]
 
 
 def _split_at_mount_points(trees: list[Tree]) -> list[Tree]:

@@ -353,7 +353,7 @@ def _relocated(checkpoint: Checkpoint) -> Checkpoint:
 
 
 def _is_on_other_disk(folder: str) -> bool:
-    return os.path.basename(os.path.dirname(folder)) == naming.KEPT_ON_DISK
+    return os.path.basename(os.path.dirname(folder)) == layout.KEPT_ON_DISK
 
 
 def _next_id(app: App) -> str:

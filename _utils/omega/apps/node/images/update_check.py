@@ -17,7 +17,7 @@ from omega.core import clock
 
 def check() -> None:
     """Ask the registries. An app keeps its last result if one of them does not answer."""
-    for version in runtime.versions(skip_newer=True):
+    for version in runtime.versions(skip_unreadable=True):
         try:
             observe(version, _current_digests(version), save=True)
         except registry.RegistryError:

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Annotated, Any, Optional
 
-from omega.apps.naming import APP_LABEL, KEPT_ON_DISK, PROJECT_LABEL, SERVICE_LABEL
+from omega.apps.naming import APP_LABEL, PROJECT_LABEL, SERVICE_LABEL
 from omega.apps.node import runtime, storage
 from omega.apps.node.images.images import tcp_ports
 from omega.apps.node.importing import originals, settings
@@ -19,7 +19,8 @@ from omega.apps.node.importing.settings import Settings
 from omega.apps.node.runtime import engine
 from omega.apps.node.transfer import directory
 from omega.apps.trees import Tree
-from omega.core import files, image_names, mounts
+from omega.core import files, image_names, mounts, service_data
+from omega.core.layout import KEPT_ON_DISK
 from omega.core.schema import Matches, Name
 from omega.core.service_data import NETWORK_FILE_SYSTEMS, bound_folder, has_content, within
 
@@ -384,7 +385,7 @@ def _describe(path: str, exact: bool) -> PathFacts:
     real = os.path.realpath(path)
     types = mounts.known("1")
     disk = mounts.mount_point(real, types)
-    is_share = types.get(disk, "").removeprefix("fuse.") in (*NETWORK_FILE_SYSTEMS, "rclone")
+    is_share = service_data.is_share(types.get(disk, ""))
     kind = "other" if os.path.lexists(real) else ""
     size = 0
     if os.path.isfile(real):

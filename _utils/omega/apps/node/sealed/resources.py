@@ -65,7 +65,7 @@ def can_borrow(path: str) -> bool:
     Such a mount protects no socket, pipe or device, and before Docker 25 no file system that is mounted below it.
     """
     if not app_mounts.Mount(path, writable=False).is_system:
-        installed = [mount for of_app in runtime.installed_mounts().values() for mount in of_app]
+        installed = runtime.installed_mounts()
         try:
             app_mounts.resolve_trusted(path, installed)
         except Failure:

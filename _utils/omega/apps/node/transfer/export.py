@@ -6,9 +6,10 @@ import os
 import stat
 from dataclasses import dataclass, field
 
-from omega.apps import mounts, naming
+from omega.apps import mounts
 from omega.apps.node.file_access import AppFile, MountAccess
 from omega.apps.node.transfer import tree
+from omega.core import layout
 
 STAGING = ".incomplete-export"  # in the folder of an export; it has all files until the last one has arrived
 
@@ -42,6 +43,6 @@ def survey(real: str, excluded: list[str]) -> ExportSource:
     for path, status in tree.walk(real, excluded):
         if stat.S_ISCHR(status.st_mode) or stat.S_ISBLK(status.st_mode):
             source.devices.append(path)
-        elif os.path.basename(path) in (STAGING, naming.KEPT_ON_DISK) or os.path.join(real, path) == backups:
+        elif os.path.basename(path) in (STAGING, layout.KEPT_ON_DISK) or os.path.join(real, path) == backups:
             source.foreign.append(path)
     return source

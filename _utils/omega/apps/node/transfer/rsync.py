@@ -33,7 +33,8 @@ SOURCE = "/source/"
 
 # For both ends. --modify-window=-1 compares nanoseconds.
 OPTIONS = ("--archive", "--no-devices", "--hard-links", "--acls", "--xattrs", "--numeric-ids", "--modify-window=-1")
-RECEIVER_OPTIONS = ("--delete", "--sparse")
+# The receiver sends its filters to the sender. They replace the default, `system.*` (rsync(1), --xattrs).
+RECEIVER_OPTIONS = ("--delete", "--sparse", *(f"--filter=-x {name}" for name in ("system.*", *tree.LOCAL_ATTRIBUTES)))
 # The sender's command is fixed, like a forced command of sshd, so the receiver chooses no option or path. The letters
 # after `-e.` are the protocol features of the receiver, as rsync 3.2.0 lists them (options.c, maybe_add_e_option).
 SERVER_OPTIONS = ("--server", "--sender", "-e.iLsfxCIv")
@@ -116,7 +117,7 @@ def receive(directory: str, copy: CopyPass, source: int, sink: int) -> int:
     if copy.verify:
         tree.drop_cache(directory)
     shell = REMOTE_SHELL.format(input=source, output=sink)
-    options = [*copy.options, *RECEIVER_OPTIONS, *map(_exclude_option, copy.excluded)]
+    options = [*copy.options, *RECEIVER_OPTIONS, *map(exclude_option, copy.excluded)]
     rsync = ["rsync", *options, "--blocking-io", "--rsh", shell, f"source:{DATA}", DATA]
     with subprocess.Popen(
         [*sandbox(directory, writable=True), *rsync],
@@ -156,9 +157,9 @@ def sandbox(directory: str, writable: bool, source: str = "") -> list[str]:
     return [*command, "--bind" if writable else "--ro-bind", directory, target, "--remount-ro", "/", "--"]
 
 
-def _exclude_option(path: str) -> str:
-    """A backslash is an escape only in a pattern that has a wildcard (rsync(1), PATTERN MATCHING RULES)."""
-    if re.search(r"[*?[]", path):
+def exclude_option(path: str) -> str:
+    """Return the option that excludes exactly this relative path."""
+    if re.search(r"[*?[]", path):  # only then is a backslash an escape (rsync(1), PATTERN MATCHING RULES)
         path = re.sub(r"([*?[\\])", r"\\\1", path)
     return f"--exclude=/{path}"
 

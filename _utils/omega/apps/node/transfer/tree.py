@@ -7,6 +7,7 @@ Files are identified by a hash of their path (`file_id`), so no path from one no
 from __future__ import annotations
 
 import errno
+import fnmatch
 import hashlib
 import os
 import stat
@@ -19,6 +20,10 @@ from omega.core.errors import Failure
 BLOCK = 1 << 20  # bytes
 # File timestamps come from a coarse clock that lags behind the system clock by a few milliseconds.
 CLOCK_SLACK = 50_000_000  # nanoseconds
+# The extended attributes that belong to one machine or file system, and are neither copied nor compared. XFS shows each
+# ACL a second time, under `trusted`.
+LOCAL_ATTRIBUTES = ("security.selinux", "btrfs.*", "system.nfs4_*", "trusted.SGI_ACL_*")
+CAPABILITIES = "security.capability"
 
 
 @dataclass(frozen=True)
@@ -87,8 +92,10 @@ def changes(root: str, since: int | None, sync: bool, excluded: Collection[str] 
     for path, status in walk(root, excluded):
         if stat.S_ISCHR(status.st_mode) or stat.S_ISBLK(status.st_mode):
             raise Failure(f"{root} contains the device file {path!a}", "delete that file")
-        if any(name.startswith("trusted.") for name in attribute_names(os.path.join(root, path))):
-            raise Failure(f"{path!a} in {root} has an extended attribute `trusted.*`", "remove it with setfattr")
+        for name in attribute_names(os.path.join(root, path)):
+            if name.startswith(("trusted.", "security.")) and name != CAPABILITIES:  # xattr(7): CAP_SYS_ADMIN
+                cause = f"{path!a} in {root} has the extended attribute {name!a}, which a copy cannot get"
+                raise Failure(cause, "save it with `getfattr -d -m -`, and remove it with `setfattr -x`")
         if since is not None and stat.S_ISREG(status.st_mode) and status.st_ctime_ns >= since:
             changed.append(file_id(path))
     return Changes(now, changed)
@@ -140,10 +147,11 @@ def checksum(root: str, changed: Collection[str], excluded: Collection[str] = ()
 
 
 def attribute_names(path: str) -> list[str]:
-    """Return the names of a file's extended attributes, which include its ACLs."""
+    """Return the names of a file's extended attributes, with its ACLs but without the LOCAL_ATTRIBUTES."""
     try:
-        return sorted(os.listxattr(path, follow_symlinks=False))
+        names = os.listxattr(path, follow_symlinks=False)
     except OSError as error:
         if error.errno not in (errno.ENOTSUP, errno.ENOENT):
             raise
         return []
+    return sorted(name for name in names if not any(fnmatch.fnmatch(name, local) for local in LOCAL_ATTRIBUTES))
