@@ -74,7 +74,8 @@ def export(session: Session, request: ExportRequest) -> None:
         others = [record.version for name, record in app.cluster.read_app_records().items() if name != _name(app)]
         left = _paths_left(app, others, request.host_paths)
         addresses = list(app.cluster.site.addresses.values())
-        project = plain_project.convert(app.record, Surroundings(left, addresses, others))
+        is_restricted = functools.partial(session.site.firewall.restricts, lan=session.site.lan)
+        project = plain_project.convert(app.record, Surroundings(left, addresses, others, is_restricted))
         notes = [*project.notes, *_describe_shared(app, project, others), *left.values()]
         if session.dry_run:
             session.say(*(f"would copy {_origin(app, project, place)} to ./{place}" for place in project.trees))

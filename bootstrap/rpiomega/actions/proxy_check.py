@@ -6,6 +6,7 @@ import ipaddress
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from http import HTTPStatus
+from urllib.parse import quote
 
 from omega.apps.node import proxy_probe
 from omega.apps.node.proxy_probe import PageAnswer, PageRequest
@@ -35,32 +36,39 @@ def find_differences(cluster: Cluster, host: str, address: str, targets: Mapping
         return dict.fromkeys(targets, f"the proxy cannot be asked, since the address of {host} is not known")
     to_proxy = []
     to_app = []
-    for route, target in targets.items():
+    pages = [(route, path) for route in targets for path in sorted({"/", *map(_encoded, route.paths)})]
+    for route, path in pages:
         assert route.upstream
+        target = targets[route]
         name = route.hosts[0].replace("*", "local") if route.hosts else address
         for scheme, port in WEB_PORTS.items():
-            to_proxy.append(PageRequest(name, port, scheme, address))
-            to_app.append(PageRequest(name, target.port, route.upstream.scheme, "", target.container, scheme))
+            to_proxy.append(PageRequest(name, port, scheme, address, path=path))
+            to_app.append(PageRequest(name, target.port, route.upstream.scheme, "", target.container, scheme, path))
     # A machine's own requests pass its firewall.
     client = next(
         (name for name in (cluster.manager, *cluster.site.addresses) if _is_client(cluster, name, host)), host
     )
     pairs = list(zip(_ask(cluster, client, to_proxy), _ask(cluster, host, to_app), strict=True))
-    differences = {}
-    for number, route in enumerate(targets):
-        if difference := compare(route, pairs[number * len(WEB_PORTS) : (number + 1) * len(WEB_PORTS)]):
-            differences[route] = difference
+    differences: dict[Route, str] = {}
+    for number, (route, path) in enumerate(pages):
+        if difference := compare(route, pairs[number * len(WEB_PORTS) : (number + 1) * len(WEB_PORTS)], path):
+            differences.setdefault(route, difference if path == "/" else f"at {path}, {difference}")
     return differences
 
 
-def compare(route: Route, pairs: Sequence[tuple[PageAnswer, PageAnswer]]) -> str:
+def _encoded(path: str) -> str:
+    return quote(path, safe="/%@:,=")
+
+
+def compare(route: Route, pairs: Sequence[tuple[PageAnswer, PageAnswer]], path: str = "/") -> str:
     """Return why the ingress would give another answer, or "". `pairs`: (the proxy's, the app's) for each scheme."""
     answered = [(proxy, app) for proxy, app in pairs if proxy.status]
     if not answered:
         return "the proxy does not answer a client at home"
-    # A refusal on one scheme decides, whatever the other answers. A redirect to / only changes the scheme or the name.
+    # A refusal on one scheme decides, whatever the other answers.
     refusals = [(proxy, app) for proxy, app in answered if proxy.status in REFUSALS]
-    pages = [(proxy, app) for proxy, app in answered if proxy.location != "/"]
+    # A redirect to the same path only changes the scheme or the name.
+    pages = [(proxy, app) for proxy, app in answered if proxy.location != path]
     decisive = refusals or pages or answered
     if any(_is_same(route, proxy, app) for proxy, app in decisive):
         return ""

@@ -46,6 +46,8 @@ URL_PLACEHOLDERS = {
     f"RPIOMEGA_{name}": f"rpiomega-{name.lower()}.invalid" for name in ("URL", "URLS", "HOST", "HOSTS", "DOMAIN")
 }
 _WARNING = re.compile(r'level=warning msg="(.*)"|WARN\[\d+\] (.*)')
+# Compose's errors about a variables file or a `$` end with the text that it could not read, which may be a password.
+_QUOTED_INPUT = re.compile(r"""(failed to read .*?: [\w :]+?):? ["'].*|(with another \$\.).*""")
 # Each word of an env file that may be a variable's name. Compose decides which of them are.
 _POSSIBLE_NAME = re.compile(r"(?<![\w.-])[A-Za-z_][\w.-]*+(?=\s*[=:])", re.ASCII)
 _COMMENT = re.compile(r"(^|\s)#[^\r\n]*")
@@ -296,6 +298,7 @@ def _run_config(command: list[str], environment: Mapping[str, str], source: str)
 
 def _rejection(result: process.Result, messages: Iterable[str], source: str) -> BadInput:
     cause = " ".join(line.strip() for line in messages if not _WARNING.search(line))
+    cause = _QUOTED_INPUT.sub(r"\1\2", cause)
     return BadInput(cause or result.error, "correct it; `docker compose config` checks the files", subject=source)
 
 

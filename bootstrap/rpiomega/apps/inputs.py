@@ -154,6 +154,9 @@ def _documents(file: Path) -> list[Any]:
         documents = list(yaml.load_all(content, _Loader))
     except limited_yaml.LimitExceeded as error:
         raise BadInput(f"line {_line(error)}: {error.problem}", LIMITS_HINT, subject=str(file)) from None
+    except yaml.reader.ReaderError as error:
+        line = content.count(b"\n", 0, error.position) + 1
+        raise BadInput(f"line {line} is not text in UTF-8", "save it with that encoding", subject=str(file)) from None
     except (yaml.YAMLError, ValueError, KeyError, AttributeError) as error:  # its message may quote a secret
         invisible = plain_yaml.invisible_cause(content.decode(errors="replace"), _line(error))
         hint = invisible or "check the indentation, colons and quotes there, and in the line before"

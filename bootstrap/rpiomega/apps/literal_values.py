@@ -23,8 +23,9 @@ _PLAIN_PLACE = re.compile(
     r"|volumes/[^/]+/driver_opts/(device|type))(/.*)?"
 )
 _ASSIGNMENTS = ("annotations", "args", "environment", "labels")  # each entry of such a list is NAME or NAME=VALUE
-_NO_VALUE = re.compile(r"(?i)true|false|null|~|(\$\w+|\$\{\w+(:?-|:?\?[^}]*)?\})*")
-_DISABLED_SETTING = re.compile(r"(?m)(^|\s)#.*[:=]")
+_ASSIGNMENT = re.compile(r"[^\s:=]+(=|$)")  # not the mistyped NAME:VALUE
+_NO_VALUE = re.compile(r"(?i)true|false|null|~|(\$[a-z_]\w*|\$\{\w+(:?-|:?\?[^}]*)?\})*")
+_DISABLED_SETTING = re.compile(r"(?m)(^|\s)#(.*[:=]|[ #]*- )")  # a key, a variable, or an item of a list
 
 
 def are_in(content: bytes) -> bool:
@@ -49,7 +50,7 @@ def _scalars(value: Any, place: list[str]) -> Iterator[tuple[list[str], str]]:
             yield from _scalars(item, place if key == "<<" else [*place, key.replace("/", "_")])
     elif isinstance(value, list):
         for item in value:
-            if place and place[-1] in _ASSIGNMENTS and isinstance(item, str):
+            if place and place[-1] in _ASSIGNMENTS and isinstance(item, str) and _ASSIGNMENT.match(item):
                 item = dict([item.partition("=")[::2]])
             yield from _scalars(item, place)
     else:

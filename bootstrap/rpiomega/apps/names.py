@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import copy
 import functools
-import ipaddress
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
@@ -35,8 +34,7 @@ Restriction = Callable[[int], bool]
 
 def restriction_of(site: Site) -> Restriction:
     """Return the Restriction of a site's `firewall.allow`."""
-    lan = ipaddress.IPv4Network(f"{site.master.address}/{site.network.prefix}", strict=False)
-    return functools.partial(site.firewall.is_stricter_than_ingress, lan=lan)
+    return functools.partial(site.firewall.is_stricter_than_ingress, lan=site.lan)
 
 
 def _unrestricted(_port: int) -> bool:

@@ -7,7 +7,7 @@ import os
 import re
 import sys
 import zlib
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import unquote
@@ -22,6 +22,8 @@ from omega.apps.version import AppVersion, Forward
 from omega.core import compose_file, files, image_names, routes, service_data
 from omega.core.service_data import within
 from rpiomega.apps.compose import DEFAULT_FILES, OVERRIDE_FILES
+from rpiomega.apps.names import ALL_ADDRESSES
+from rpiomega.site.firewall import INGRESS_PORT
 
 MAIN_FILE = "compose.yaml"
 PINS_FILE = "compose.override.yaml"
@@ -66,11 +68,13 @@ class Surroundings:
     :param left: the paths of the node that are not copied
     :param addresses: those of the nodes
     :param others: the versions of the other apps
+    :param is_restricted: whether the cluster's firewall keeps clients from a port such as ``22/tcp``
     """
 
     left: Collection[str] = ()
     addresses: Collection[str] = ()
     others: Collection[AppVersion] = ()
+    is_restricted: Callable[[str], bool] = lambda _port: False
 
 
 @dataclass
@@ -267,15 +271,22 @@ class _Converter:
     def _unbind_ports(self, name: str, service: dict[str, Any]) -> None:
         addresses = {*self.surroundings.addresses, *self.version.renumbered, self.version.address} - {""}
         for port in service.get("ports", []):
-            if port.get("host_ip") in addresses:
-                change = f"was only on {port['host_ip']}, and is now on {LOOPBACK}"
-                self.result.notes.append(f"{name}: port {port['target']} {change}; set its `host_ip` in {MAIN_FILE}")
-                port["host_ip"] = LOOPBACK
+            address = port.get("host_ip") or ""
+            key = f"{port.get('published')}/{port.get('protocol', 'tcp')}"
+            if address in addresses:
+                before = f"only on {address}"
+            elif address in ALL_ADDRESSES and self.surroundings.is_restricted(key):
+                before = "restricted by firewall.allow"
+            else:
+                continue
+            port["host_ip"] = "::1" if address == "::" else LOOPBACK
+            change = f"was {before}, and is now on {port['host_ip']}"
+            self.result.notes.append(f"{name}: port {port['target']} {change}; set its `host_ip` in {MAIN_FILE}")
 
     def _publish_routes(self) -> None:
         """Without the ingress, only a published port reaches a page."""
-        is_guarded = not _is_open(self.record.routes)
-        if is_guarded:
+        is_guarded = not _is_open(self.record.routes) or self.surroundings.is_restricted(INGRESS_PORT)
+        if is_guarded and self.version.forwards:
             self.result.notes.append(f"its routes may have had a login or a filter, so new ports are on {LOOPBACK}")
         for forward in self.version.forwards:
             self.result.notes.append(

@@ -71,8 +71,13 @@ def _select(value: Any, rule: Any) -> Any:
     if isinstance(rule, dict) and isinstance(value, list):
         return [_select(item, rule) for item in value]
     if isinstance(rule, dict) and isinstance(value, dict):
-        return {key: _select(item, rule.get(key, rule.get(_OTHER_KEYS))) for key, item in value.items()}
+        return {_name(key): _select(item, rule.get(key, rule.get(_OTHER_KEYS))) for key, item in value.items()}
     return mask.HIDDEN
+
+
+def _name(key: str) -> str:
+    """Compose takes all of a mistyped `- NAME:VALUE` for a name."""
+    return re.sub(r"(?s)([\s:]).+", rf"\1{mask.HIDDEN}", key)
 
 
 def private_values(project: Project) -> list[str]:

@@ -18,7 +18,6 @@ from omega.core.errors import Refused
 from omega.core.file_stream import DIRECTORY, FILE
 
 MAX_NAMED = 20  # paths in each list of `ExportNotes`
-_CAPABILITIES = "security.capability"
 
 
 @dataclass(frozen=True)
@@ -132,9 +131,9 @@ class ExportFolder:
             if not stat.S_ISREG(status.st_mode):
                 continue
             path = os.path.join(self._project, relative)
-            has_capabilities = _CAPABILITIES in tree.attribute_names(path)
+            has_capabilities = tree.CAPABILITIES in tree.attribute_names(path)
             if has_capabilities:
-                os.removexattr(path, _CAPABILITIES)
+                os.removexattr(path, tree.CAPABILITIES)
             if has_capabilities or status.st_mode & (stat.S_ISUID | stat.S_ISGID):
                 os.chmod(path, status.st_mode & file_stream.PERMISSIONS)
                 changed.append(relative)

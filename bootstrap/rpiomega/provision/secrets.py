@@ -1,4 +1,4 @@
-"""Checks before a run that the master has the secrets that it cannot generate. Their states are among the last."""
+"""Checks before a run that the master has the secrets that it cannot generate, and that no secret is empty."""
 
 from __future__ import annotations
 
@@ -40,16 +40,25 @@ def required(site: Site, names: Collection[str]) -> list[RequiredSecret]:
     return list(dict.fromkeys(secrets))
 
 
+def _empty_in_use(site: Site, master: Membership) -> list[str]:
+    has_login = site.ingress.address and site.ingress.dashboard != "public"
+    return [path for path in master.empty_secrets if has_login or path != layout.DASHBOARD_PASSWORD]
+
+
 def require_present(session: Session, names: Collection[str], master: Membership) -> None:
-    """Raise Refused (``missing_secrets``), naming all `required` secrets that the master lacks. A dry run warns."""
+    """Raise Refused (``missing_secrets``), naming all secrets that are `required` or empty. A dry run warns."""
     present = set(master.secrets)
     if file := alert_setup.pending_file(session):  # the bootstrap brings it
         present.add(f"monitoring/{file}")
     missing = [secret for secret in required(session.site, names) if secret.path not in present]
-    if not missing:
-        return
     causes = []
     steps = []
+    for path in _empty_in_use(session.site, master):
+        causes.append(f"{layout.SECRETS}/{path} on {session.site.master.name} is empty, or not UTF-8 text")
+        if path == layout.DASHBOARD_PASSWORD:
+            steps.append(f"write a password to {path}, or delete that file to have one generated")
+        else:
+            steps.append(f"restore {path} from a backup of the master (`rpiomega help disaster-recovery`)")
     if any(secret.key == BACKUP for secret in missing):
         causes.append(f"{BACKUP} is set, but not all nodes have a key for it yet")
         if not master.site:  # `backup init` stores the keys on a Salt master
@@ -60,6 +69,8 @@ def require_present(session: Session, names: Collection[str], master: Membership
             file = f"{layout.SECRETS}/{secret.path} on {session.site.master.name}"
             causes.append(f"the file of {secret.key} is missing, empty or accessible to other users")
             steps.append(f"write {file}, with mode 0600 (`rpiomega help {secret.topic}`)")
+    if not causes:
+        return
     refusal = Refused("missing_secrets", "; ".join(causes), "; ".join([*steps, "then repeat this command"]))
     if not session.dry_run:
         raise refusal

@@ -33,7 +33,7 @@ def problems(site: Site, base: Path | None) -> Iterator[Problem]:
     if has_lan:
         yield from _addresses(site)
     yield from checks_remote.problems(site, ranges(site) if has_lan else {})
-    yield from checks_ingress.problems(site, _lan(site) if has_lan else None)
+    yield from checks_ingress.problems(site, site.lan if has_lan else None)
     if base:
         yield from _files(site, base)
     yield from _pool_sizes(site)
@@ -93,13 +93,13 @@ def _bridge_ranges(site: Site) -> dict[ipaddress.IPv4Network, str]:
 def _outside_ranges(site: Site) -> dict[ipaddress.IPv4Network, str]:
     """Return the ranges that containers must be able to reach, each with its description."""
     name_servers = {ipaddress.IPv4Network(address): "the name server" for address in site.network.dns}
-    return {_lan(site): "the LAN"} | name_servers
+    return {site.lan: "the LAN"} | name_servers
 
 
 def ranges(site: Site) -> dict[ipaddress.IPv4Network, str]:
     """Return the address ranges that the nodes at home use, each with its description."""
     pools = dict.fromkeys(address_pools(site), "the swarm's address pool")
-    return dict.fromkeys(_bridge_ranges(site), "Docker's bridge network") | pools | {_lan(site): "the LAN"}
+    return dict.fromkeys(_bridge_ranges(site), "Docker's bridge network") | pools | {site.lan: "the LAN"}
 
 
 def pool_warnings(site: Site) -> list[str]:
@@ -122,11 +122,6 @@ def _bridge(site: Site) -> Iterator[str]:
             if bridge.overlaps(network):
                 yield f"docker.daemon.{key}: {bridge} overlaps {name}, which can cut the nodes off; set another range"
                 break
-
-
-def _lan(site: Site) -> ipaddress.IPv4Network:
-    first = next(iter(site.home_nodes.values()))
-    return ipaddress.IPv4Network(f"{first.address}/{site.network.prefix}", strict=False)
 
 
 def _time_zone(site: Site) -> Iterator[str]:
@@ -206,7 +201,7 @@ def _addresses(site: Site) -> Iterator[Problem]:
     owners: dict[str, str] = {}  # address -> node
     destinations: dict[str, str] = {}  # current SSH destination -> node
     first = next(iter(site.home_nodes.values()))
-    network = _lan(site)
+    network = site.lan
     usable = f"use an address from {network[1]} to {network[-2]}"
     for name, node in site.home_nodes.items():
         if name == "localhost":

@@ -54,6 +54,11 @@ class Firewall(Section):
         admitted = self._sources(key)
         return not all(any(network.subnet_of(source) for source in admitted) for network in clients)
 
+    def restricts(self, port: str, lan: ipaddress.IPv4Network) -> bool:
+        """Return whether the owner keeps clients from a port such as ``22/tcp``. `lan`: as above."""
+        clients = ipaddress.IPv4Network("0.0.0.0/0") if port in self.allow else lan
+        return self.enabled and not any(map(clients.subnet_of, self._sources(port)))
+
     def _sources(self, port: str) -> list[ipaddress.IPv4Network]:
         """Return the IPv4 networks that may connect to a port such as ``22/tcp``, besides the nodes."""
         networks = [*self.allow.get(port, self.allow.get("default", ["0.0.0.0/0"])), *self.trusted]

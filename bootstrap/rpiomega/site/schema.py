@@ -6,6 +6,7 @@ After a change, run ``python -m rpiomega.site.reference --all`` to regenerate th
 from __future__ import annotations
 
 from collections.abc import Mapping
+from ipaddress import IPv4Network
 
 from pydantic import Field, PrivateAttr
 
@@ -88,6 +89,12 @@ class Site(Section, Roles[SiteNode]):
         """Return the address ranges that the cluster uses unless the site file names others."""
         address = next((node.address for node in self.home_nodes.values()), "")
         return address_ranges.for_lan(address)
+
+    @property
+    def lan(self) -> IPv4Network:
+        """Return the network of the nodes at home."""
+        first = next(iter(self.home_nodes.values()))
+        return IPv4Network(f"{first.address}/{self.network.prefix}", strict=False)
 
     @property
     def tunnel_network(self) -> str:

@@ -46,9 +46,9 @@ def remember(site_file: Path, versions: Mapping[str, list[str]], app: str = "") 
     replace_all(site_file, _read(site_file, app) | dict(versions), app)
 
 
-def has_any(site_file: Path, app: str) -> bool:
-    """Return whether this copy has seen a version of an app on the master."""
-    return bool(_read(site_file, app))
+def versions_of(site_file: Path, app: str) -> dict[str, list[str]]:
+    """Return what `remember` has recorded for an app."""
+    return _read(site_file, app)
 
 
 def replace_all(site_file: Path, versions: Mapping[str, list[str]], app: str) -> None:

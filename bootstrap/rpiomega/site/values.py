@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import ipaddress
-import re
 from dataclasses import dataclass
 from typing import Annotated, Any, Literal
 
 from pydantic import AfterValidator, BaseModel, ConfigDict
 
 from omega.core import authorized_keys, mask
+from omega.site import check
 
 
 class Section(BaseModel):
@@ -20,13 +19,14 @@ class Section(BaseModel):
 
 @dataclass(frozen=True)
 class StringFormat:
-    """A pydantic validator for strings that fully match `pattern`.
+    """A pydantic validator for strings that fully match `pattern`. `check.format_violation` has the rules.
 
     :param expected: noun phrase for error messages, such as "an IPv4 address"
     :param hint: how to write a valid value
     :param sensitive: an invalid value may contain a secret, so errors never show it
     :param max_bytes: maximum length in UTF-8; 0 for no limit
     :param ipv6: a value with a colon must be an IPv6 address or network, which a pattern cannot check well
+    :param multiline: a value may have line breaks
     """
 
     pattern: str
@@ -35,39 +35,21 @@ class StringFormat:
     sensitive: bool = False
     max_bytes: int = 0
     ipv6: bool = False
-
-    def matches(self, value: str) -> bool:
-        """Return whether `value` is valid. `omega.site.check` applies the same rules on the master."""
-        if not re.fullmatch(self.pattern, value):
-            return False
-        if self.max_bytes and len(value.encode("utf-8", "surrogatepass")) > self.max_bytes:
-            return False
-        if self.ipv6 and ":" in value:
-            try:
-                ipaddress.IPv6Address(re.split("[%/]", value)[0])
-            except ValueError:
-                return False
-        return True
+    multiline: bool = False
 
     def __call__(self, value: Any) -> Any:
-        if not all(map(self.matches, mask.texts_in(value))):
+        if violation := check.format_violation(value, vars(self)):
+            cause, hint = violation
             withheld = self.sensitive or mask.may_have_login(str(value))
             shown = "the value" if withheld else repr(value[:40])
-            raise ValueError(f"{shown} is not {self.expected}|{self.hint}")
+            raise ValueError(f"{shown} {cause}|{hint}")
         return value
 
 
-# A value must stay text in an SLS or a configuration file. YAML also ends a line at U+0085, U+2028 and U+2029, and Salt
-# calls the function that a slot names (docs.saltproject.io, "Slots").
-_PLAIN = r"(?!__slot__:)(?![\s\S]*[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u2028\u2029])"
-_ONE_LINE = r"(?![\s\S]*[\r\n])"
-
-
-def _format(pattern: str, expected: str, hint: str, is_one_line: bool = True, **options: Any) -> AfterValidator:
-    """Return the validator for a `StringFormat` with these arguments, which also rejects control characters."""
-    guard = _PLAIN + _ONE_LINE if is_one_line else _PLAIN
+def _format(pattern: str, expected: str, hint: str, **options: Any) -> AfterValidator:
+    """Return the validator for a `StringFormat` with these arguments."""
     pattern = pattern.replace(r"\d", "[0-9]")  # Python's \d also matches non-ASCII digits
-    return AfterValidator(StringFormat(f"{guard}(?:{pattern})", expected, hint, **options))
+    return AfterValidator(StringFormat(pattern, expected, hint, **options))
 
 
 def _string(pattern: str, expected: str, hint: str, **options: Any) -> Any:
@@ -140,7 +122,7 @@ Signer = _string(
     f"{_OPENPGP}|{_OPENSSH}",
     "an SSH or OpenPGP public key",
     "use `NAME ssh-ed25519 AAAA...` on one line, or an armored OpenPGP public key",
-    is_one_line=False,
+    multiline=True,
 )
 # No credentials: every node can read the pillar, and apt source files are world-readable.
 _AUTHORITY = r"([A-Za-z0-9._-]+|\[[0-9A-Fa-f:.]+\])(:\d{1,5})?"

@@ -9,11 +9,12 @@ import pytest
 from click.testing import CliRunner
 from fake_node import FakeNode
 
-from omega.apps.node import url_probe
+from omega.apps.node import storage, url_probe
 from omega.apps.node.images import images
+from omega.apps.node.placement import NodeDetails
 from omega.apps.records import in_progress, record_store, source_store
 from omega.apps.records.record_store import AppRecord
-from omega.core import layout
+from omega.core import layout, read_only_backups
 from rpiomega.actions.deploy import listing, lock, records, stored_sources
 from rpiomega.actions.deploy.app import DeployRequest
 from rpiomega.actions.fetch_apps import fetch_apps
@@ -69,6 +70,9 @@ class Home:
             in_progress.announce: [],
             url_probe.request_all: {},
             "swarm.deploy_stack": self._deploy_stack,
+            "swarm.remove_stack": self._remove_stack,
+            storage.find: {},
+            storage.find_kept: [],
             record_store.save: lambda _, call: record_store.save(**call),
             source_store.save: lambda _, call: source_store.save(
                 **call | {"summary": source_store.SourceSummary(**call["summary"])}
@@ -79,6 +83,9 @@ class Home:
             source_store.read_names,
             source_store.read_summary,
             source_store.clear_digest,
+            source_store.save_outline,
+            source_store.read_outline,
+            record_store.delete_history,
         ):
             answers[function] = lambda _, call, function=function: function(**call)
         self.master = FakeNode(answers).install(monkeypatch)
@@ -96,6 +103,18 @@ class Home:
         if not request.get("test"):
             node.on_event({"event": "progress", "what": "", "commit": True})
         return {"changes": {}, "warnings": [], "services": {}}
+
+    def _remove_stack(self, node, request):
+        if not request.get("test"):
+            node.on_event({"event": "progress", "what": "", "commit": True})
+        return {"removed": [], "kept": {}}
+
+    def remove(self, *words):
+        self._patch.chdir(self.folder)
+        self._patch.setattr(record_store, "PILLAR_CACHE", f"{self.secrets}/cache")
+        self._patch.setattr(record_store, "FAILURE_LOG", f"{self.secrets}/log")
+        result = CliRunner().invoke(cli.main, ["rm", *words, "--yes", "--site", "site.sls"], catch_exceptions=False)
+        assert result.exit_code == 0, result.output
 
     def deploy(self, *words, folder=None, code=0):
         """Return the names that the command has deployed."""
@@ -350,3 +369,32 @@ def test_an_edit_of_the_list_keeps_the_comments_and_is_no_change_for_the_master(
     assert after.count("#") == before.count("#")
     assert document.same_settings(before, after)
     assert "apps" not in document.settings(app_list.without_entry(app_list.without_entry(after, "blog"), "123"))
+
+
+def test_a_stack_is_asked_about_its_read_only_paths(home):
+    home.add("blog", "--allow=all", volumes=["/srv/photos:/p:ro"])
+    labels = record_store.parse(record_store.read_all(home.secrets)["blog"]).services["web"]["labels"]
+    assert read_only_backups.of_labels(labels) == {"/srv/photos": True}
+
+
+@pytest.mark.parametrize("sign", ["volume", "label"])
+def test_another_stack_does_not_start_on_the_volumes_of_a_removed_one_unasked(home, sign):
+    text = "services: {{web: {{image: {}, volumes: ['db:/db'], deploy: {{replicas: 2}}}}}}\nvolumes: {{db: }}"
+    own, other = "apps/blog/compose.yaml", "other/blog/compose.yaml"
+    write(home.folder, dict.fromkeys([own, other], text.format("nginx")))
+    home.deploy(own)
+    home.remove("blog")
+    if sign == "volume":
+        home.master.answers[storage.find] = {"blog_db": 4096}
+    else:  # its node is down
+        nodes = {"id": NodeDetails("192.168.1.10", True, {"rpiomega.volume.blog_db": "here"})}
+        home.master.answers[list_swarm_services] = ServiceList(nodes=nodes, services={})
+
+    assert not home.deploy(other, "--yes", code=1)
+    assert own in home.result.output and "--allow former-data" in home.result.output.replace("=", " ")
+    write(home.folder, {own: text.format("mysql")})
+    assert not home.deploy(own, code=1)
+    write(home.folder, {own: text.format("nginx")})
+    assert home.deploy(own) == ["blog"]
+    home.remove("blog")
+    assert home.deploy(other, "--allow=former-data") == ["blog"]

@@ -26,7 +26,7 @@ from rpiomega.node.steps.hostname import Hostname
 from rpiomega.node.steps.inventory import Inventory, SaltKind, read_inventory
 from rpiomega.node.steps.keys import wait_for_minions
 from rpiomega.node.steps.master import Master
-from rpiomega.node.steps.membership import Membership, provided_secrets, read_membership
+from rpiomega.node.steps.membership import Membership, empty_secrets, provided_secrets, read_membership
 from rpiomega.provision import admins, formula
 from rpiomega.remote import reach
 from rpiomega.remote.node import Outcome, key_of
@@ -55,7 +55,7 @@ class Cluster:
     def __init__(self, folder, monkeypatch):
         self.folder, self.site_file, self.served = folder, folder / "site.sls", site_text()
         self.has_swarm, self.version = False, ""
-        self.secrets = []
+        self.secrets, self.empty_secrets = [], []
         self.is_seen = True
         self.edit()
         answers = {
@@ -80,7 +80,7 @@ class Cluster:
             has_sent(self.site_file, self.served)
         served = self.served if name == "pi1" else ""
         facts = {"swarm": self.has_swarm, "site": served, "accepted": list(NODES), "formula_version": self.version}
-        return Membership([name], name, "home", secrets=self.secrets, **facts)
+        return Membership([name], name, "home", secrets=self.secrets, empty_secrets=self.empty_secrets, **facts)
 
     def edit(self, **sections):
         self.site_file.write_text(site_text(**sections))
@@ -330,6 +330,28 @@ def test_up_and_apply_change_nothing_while_the_master_lacks_a_secret(cluster, se
     assert list(cluster.apply()) == list(NODES)
 
 
+@pytest.mark.parametrize("name", ["dashboard.password", "consul/gossip.key", "local-ca/key.pem", "backup/recovery"])
+@pytest.mark.parametrize("content", [b"", b"\xef\xbb\xbf \r\n", "x".encode("utf-16")])
+def test_an_empty_secret_is_refused_before_anything_is_sent(cluster, tmp_path, name, content):
+    (tmp_path / name).parent.mkdir(exist_ok=True)
+    (tmp_path / name).write_bytes(content)
+    (tmp_path / "revision.key").write_text("intact")
+    cluster.empty_secrets = empty_secrets(SimpleNamespace(path=lambda _: tmp_path))
+    cluster.edit(ingress={"address": "10.0.0.9"})
+    with pytest.raises(Refused) as refusal:
+        cluster.apply("pi2")
+    assert refusal.value.message == f"/etc/rpiomega/secrets/{name} on pi1 is empty, or not UTF-8 text"
+    assert refusal.value.hint.endswith("then repeat this command")
+    assert cluster.node.sent == cluster.steps(read_membership)
+
+
+@pytest.mark.parametrize("ingress", [{}, {"address": "10.0.0.9", "dashboard": "public"}])
+def test_an_empty_password_that_nothing_uses_is_no_obstacle(cluster, ingress):
+    cluster.empty_secrets = ["dashboard.password"]
+    cluster.edit(ingress=ingress)
+    assert list(cluster.apply()) == list(NODES)
+
+
 def test_a_domain_needs_no_token_yet(cluster):
     cluster.edit(ingress={"address": "10.0.0.9", "domain": "example.org", "acme": ACME})
     assert list(cluster.apply()) == list(NODES)
@@ -345,6 +367,7 @@ def test_a_blank_master_needs_the_bootstrap_before_backup_init(cluster):
 
 def test_an_empty_or_world_readable_secret_does_not_count(tmp_path):
     files = [("backup/nodes/pi1/key", "x", 0o600), ("monitoring/empty", "", 0o600), ("acme/open", "x", 0o644)]
+    files.append(("b2/blank", " \n", 0o600))
     for name, text, mode in files:
         (tmp_path / name).parent.mkdir(parents=True)
         (tmp_path / name).write_text(text)

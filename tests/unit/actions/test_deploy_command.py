@@ -9,7 +9,7 @@ import pytest
 from click.testing import CliRunner
 from fake_node import FakeNode
 
-from omega.apps.node import task_volumes, url_probe
+from omega.apps.node import storage, task_volumes, url_probe
 from omega.apps.node.images import images
 from omega.apps.node.images.images import Resolution
 from omega.apps.records import in_progress, record_store, source_store
@@ -67,6 +67,7 @@ def run(tmp_path, monkeypatch):
             list_swarm_services: ServiceList({}, {}),
             images.inspect: {},
             task_volumes.find_nodes: [],
+            storage.find: {},
             source_store.read_summary: source_store.SourceSummary(),
             source_store.save: True,
             source_store.read: None,

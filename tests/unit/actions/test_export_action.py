@@ -1,7 +1,9 @@
 """The decisions of `export`: what is copied where, how the app is reached, and that it starts again."""
 
 import contextlib
+import functools
 from dataclasses import replace
+from ipaddress import IPv4Network
 from types import SimpleNamespace
 
 import pytest
@@ -18,6 +20,7 @@ from rpiomega.apps import app, compose, plain_project
 from rpiomega.apps.plain_project import Surroundings
 from rpiomega.errors import NodeError, Refused, Stopped
 from rpiomega.remote.session import Session
+from rpiomega.site.firewall import Firewall
 
 FOLDER = naming.folder_of("shop")
 IMAGE = "nginx:1@sha256:" + "1" * 64
@@ -160,3 +163,24 @@ def test_an_app_that_stays_stopped_is_named(record):
     error = KeyboardInterrupt()
     stop_and_fail(record, error, start_error=Stopped())
     assert "rpiomega start shop" in error.__notes__[0]
+
+
+@pytest.mark.parametrize(
+    ("allow", "expected"),
+    [
+        ({}, [None, "::", None]),
+        ({"default": ["192.168.0.0/16"], "22/tcp": ["192.168.1.5"]}, [None, "::", None]),
+        ({"8080/tcp": ["192.168.1.5"]}, ["127.0.0.1", "::", None]),
+        ({"53/udp": ["192.168.1.0/24"]}, [None, "::1", None]),
+        ({"443/tcp": ["192.168.1.5"]}, [None, "::", "127.0.0.1"]),
+        ({"default": ["192.168.1.5"], "8080/tcp": ["0.0.0.0/0"]}, [None, "::1", "127.0.0.1"]),
+    ],
+    ids=str,
+)
+def test_what_the_firewall_has_restricted_is_on_loopback(record, allow, expected):
+    dns = {"target": 53, "published": "53", "protocol": "udp", "host_ip": "::"}
+    routed = record(ports=[{"target": 81, "published": "8080"}, dns])
+    routed = replace(routed, version=replace(routed.version, forwards=[Forward("web", 80)]))
+    is_restricted = functools.partial(Firewall(allow=allow).restricts, lan=IPv4Network("192.168.1.0/24"))
+    _, document = convert(routed, is_restricted=is_restricted)
+    assert [port.get("host_ip") for port in document["services"]["web"]["ports"]] == expected

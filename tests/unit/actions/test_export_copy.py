@@ -142,6 +142,34 @@ def test_a_failed_pass_names_the_cause_and_leaves_nothing(tmp_path, run):
     assert os.listdir(tmp_path / "out") == []
 
 
+@pytest.mark.parametrize("name", ["security.selinux", "trusted.SGI_ACL_FILE"])
+def test_an_attribute_that_belongs_to_one_machine_stays_there(tmp_path, run, name):
+    write(tmp_path / "app", "project/db/table")
+    os.setxattr(tmp_path / "app/project/db/table", name, b"system_u:object_r:container_file_t:s0")
+    run({"db": Tree(f"{FOLDER}/project/db")})
+    assert contents(tmp_path / "out/db") == {"table": "project/db/table"}
+    assert name not in os.listxattr(tmp_path / "out/db/table")
+
+
+def test_the_labels_of_a_destination_with_selinux_are_no_difference(tmp_path, run):
+    write(tmp_path / "app", "project/db/table")
+
+    def label_the_copy():
+        for path in (tmp_path / "out").rglob("*"):
+            os.setxattr(path, "security.selinux", b"unconfined_u:object_r:user_home_t:s0")
+
+    run({"db": Tree(f"{FOLDER}/project/db")}, label_the_copy)
+    assert "security.selinux" in os.listxattr(tmp_path / "out/db")  # SELinux would refuse its removal
+
+
+@pytest.mark.parametrize("name", ["security.NTACL", "trusted.overlay.opaque"])
+def test_an_attribute_that_no_copy_can_get_is_named_while_the_app_runs(tmp_path, run, name):
+    write(tmp_path / "app", "project/db/table")
+    os.setxattr(tmp_path / "app/project/db/table", name, b"y")
+    with pytest.raises(Failure, match=f"project/db/table.*{name}"):
+        run({"db": Tree(f"{FOLDER}/project/db")}, lambda: pytest.fail("the app would be stopped"))
+
+
 def test_only_the_remains_of_a_killed_export_are_replaced(tmp_path):
     write(tmp_path, f"{export.STAGING}/old")
     with ExportFolder(str(tmp_path)).opened():

@@ -17,18 +17,21 @@ VOLUME = f"{naming.folder_of('blog')}/volumes/db"
 def deploy(tmp_path):
     """deploy(mounts, files) returns the result of `origins.confirm`, without a terminal."""
 
-    def run(mounts, files, session=None, is_first=True, **report):
+    def run(mounts, files, session=None, is_first=True, earlier="", permissions=(), **report):
         for name in files:
             (tmp_path / name).parent.mkdir(exist_ok=True)
             (tmp_path / name).touch()
+        converted = convert(mounts)
+        record = AppRecord(0, 0, version=converted.version, node="a", permissions=dict.fromkeys(permissions, ""))
+        report = NodeReport(files_to_send=list(converted.sources), **report)
+        old = None if is_first else convert(earlier or mounts).version
+        return origins.confirm(session or Session(), record, old, converted.sources, report)
+
+    def convert(mounts):
         model = {section: {} for section in compose.SECTIONS}
         model.update(name="blog", volumes={"db": {"name": "blog_db"}})
         model["services"] = {"web": {"image": "wordpress", "volumes": [mount(text) for text in mounts.split()]}}
-        converted = app.convert(compose.Project([tmp_path / "compose.yaml"], model, {}, "", []))
-        record = AppRecord(0, 0, version=converted.version, node="a")
-        report = NodeReport(files_to_send=list(converted.sources), **report)
-        old = None if is_first else converted.version
-        return origins.confirm(session or Session(), record, old, converted.sources, report)
+        return app.convert(compose.Project([tmp_path / "compose.yaml"], model, {}, "", []))
 
     def mount(text):
         source, _, mode = text.partition(":")
@@ -74,3 +77,44 @@ def test_a_mixture_needs_an_answer(deploy, capsys, mounts, files, report):
 def test_a_new_or_a_complete_project_is_not_asked(deploy, capsys, mounts, files, report, empty):
     assert deploy(mounts, files, **report)
     assert capsys.readouterr().out.count(origins.EMPTY) == empty
+
+
+@pytest.fixture
+def answers(monkeypatch):
+    """A fake terminal, at which the owner types the lines of this list. Any further question fails."""
+    lines = []
+    monkeypatch.setattr("sys.stdin.isatty", lambda: True)
+    monkeypatch.setattr("builtins.input", lambda _prompt: lines.pop(0))
+    return lines
+
+
+@pytest.mark.parametrize(
+    ("mounts", "earlier", "ability"),
+    [
+        ("/mnt/photos", "", "change and delete"),
+        ("/mnt/photos:ro", "", "read"),
+        ("/mnt/photos db", "db", "change and delete"),
+        ("/mnt/photos", "/mnt/photos:ro", "change and delete"),
+    ],
+)
+def test_an_app_gets_files_of_its_node_only_after_a_yes(deploy, answers, capsys, mounts, earlier, ability):
+    options = {"is_first": not earlier, "earlier": earlier, "found": ["/mnt/photos"]}
+    answers += ["", "y"]
+    assert [deploy(mounts, [], **options), deploy(mounts, [], **options)] == [False, True]
+    assert deploy(mounts, [], Session(yes=True), **options)
+    assert capsys.readouterr().out.count(f"blog can {ability} the files that a has in /mnt/photos") == 3
+
+
+@pytest.mark.parametrize(
+    ("mounts", "options"),
+    [
+        ("/mnt/new", {}),
+        ("/etc/localtime:ro", {"found": ["/etc/localtime"]}),
+        ("/mnt/photos", {"found": ["/mnt/photos"], "is_first": False}),
+        ("/mnt/photos:ro", {"found": ["/mnt/photos"], "is_first": False, "earlier": "/mnt/photos"}),
+        ("/home/pi/notes", {"found": ["/home/pi/notes"], "permissions": ["path:/home/pi/notes"]}),
+        ("/mnt/photos:ro", {"found": ["/mnt/photos"], "permissions": ["shared:/mnt/photos:ro"]}),
+    ],
+)
+def test_no_question_about_a_path_that_is_empty_or_already_allowed(deploy, answers, mounts, options):
+    assert deploy(mounts, [], **options)

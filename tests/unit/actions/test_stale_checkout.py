@@ -102,3 +102,31 @@ def test_without_digests_on_the_master_only_a_later_edit_is_deployed(home):
     later = record_store.parse(deployed_text(home)).created + 1
     os.utime(home.folder / ENV, (later, later))
     assert home.deploy() == ["blog"]
+
+
+@pytest.mark.parametrize("options", [[], ["--volumes"]])
+def test_a_removed_app_returns_only_on_purpose(home, options):
+    fresh = shutil.copytree(home.second, home.folder.parent / "fresh", ignore=shutil.ignore_patterns("*.seen"))
+    home.remove("blog", *options)
+    for folder in (home.second, fresh):
+        assert not home.deploy(folder=folder, code=1)
+        assert f"blog was removed by {history.author()}" in home.result.output
+        assert not home.deploy(COMPOSE, "--yes", folder=folder, code=1)
+    assert home.deploy(COMPOSE) == ["blog"]
+
+    home.remove("blog", *options)
+    assert home.deploy("--name=blog", "--overwrite", folder=fresh) == ["blog"]
+
+    home.remove("blog", *options)
+    shutil.copy(home.folder / "site.sls", home.second)  # as `git pull` does
+    assert home.deploy(folder=home.second) == []
+    assert home.deploy(COMPOSE, folder=home.second) == ["blog"]
+
+
+def test_nor_does_one_from_outside_the_site_folder(home):
+    file = str(write(home.folder.parent / "mail", {"compose.yaml": project_text()}) / "compose.yaml")
+    for folder in (home.folder, home.second):
+        assert home.deploy(file, folder=folder) == ["mail"]
+    home.remove("mail", "--volumes")
+    assert not home.deploy(file, folder=home.second, code=1)
+    assert home.deploy(file) == ["mail"]

@@ -34,6 +34,8 @@ CHALLENGE = (401, {"WWW-Authenticate": 'Basic realm="on"'}, "")
 class Handler(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
         status, headers, body = self.server.page if self.headers["Host"].startswith("blog.") else (404, {}, "")
+        if self.path in self.server.guarded:
+            status, headers, body = CHALLENGE
         self.send_response(status)
         for name, value in {"Content-Type": "text/html", **headers}.items():
             self.send_header(name, value)
@@ -72,8 +74,9 @@ def settle(servers, monkeypatch):
     """settle(candidates) returns {project: the keys that its service gets}."""
     monkeypatch.setattr(run, "taken_names", lambda *_: {})
 
-    def settle(candidates, loose=(), login="", proxy=PAGE, app=PAGE, address=ADDRESS):
-        files = {SITE: SERVER.format(login), "/users": "anna:$apr1$abcdefgh$0123456789abcdefghijk."}
+    def settle(candidates, loose=(), login="", proxy=PAGE, app=PAGE, address=ADDRESS, guarded=(), more=()):
+        files = {SITE: SERVER.format(login), "/users": "anna:$apr1$abcdefgh$0123456789abcdefghijk.", **dict(more)}
+        servers["proxy"].guarded, servers["app"].guarded = guarded, ()
         servers["proxy"].page, servers["app"].page = proxy, app
 
         def request(machine, item):
@@ -124,6 +127,37 @@ def behind_nginx():
 def test_an_app_gets_a_name_only_if_the_running_proxy_gives_the_same(settle, answers, is_named):
     name = settle(behind_nginx(), **answers)["blog"]["x-ingress"]
     assert (name != "none") == is_named
+
+
+NGINX = SERVER.format("location PATH { proxy_pass http://blog:8000; }")
+CADDY = "blog.example.org {\n reverse_proxy blog:8000\n PART\n}"
+CADDYFILE = "/etc/caddy/Caddyfile"
+
+
+@pytest.mark.parametrize(
+    ("image", "file", "text", "path"),
+    [
+        ("nginx", SITE, NGINX.replace("PATH", "/admin/"), "/admin/"),
+        ("nginx", SITE, NGINX.replace("PATH", "= /büro"), "/b%C3%BCro"),
+        ("nginx", SITE, NGINX.replace("PATH", "~* ^/admin/.+"), "/admin/"),
+        ("caddy", CADDYFILE, CADDY.replace("PART", "reverse_proxy /admin/* blog:8000"), "/admin/"),
+        ("caddy", CADDYFILE, CADDY.replace("PART", "handle /admin* {\n reverse_proxy blog:8000\n }"), "/admin"),
+        ("caddy", CADDYFILE, CADDY.replace("PART", "@a path /x /admin\n reverse_proxy @a blog:8000"), "/admin"),
+    ],
+)
+def test_each_routed_path_is_compared(settle, image, file, text, path):
+    def name(guarded):
+        candidates = [candidate("front", image, 80, mounts=[file]), candidate("blog", "blog", 8081)]
+        return settle(candidates, more={file: text}, guarded=guarded)["blog"]["x-ingress"]
+
+    assert name([]) == [{"name": "blog", "port": 8000}]
+    assert name([path]) == "none"
+
+
+def test_so_is_that_of_a_router(settle):
+    labels = {**LABELS, "traefik.http.routers.admin.rule": "Host(`blog.local`) && PathPrefix(`/admin`)"}
+    candidates = [candidate("front", "traefik", 80), candidate("blog", "blog", 8081, labels)]
+    assert settle(candidates, guarded=["/admin"])["blog"] == WITHHELD
 
 
 @pytest.mark.parametrize(

@@ -22,6 +22,7 @@ SECRET = "tulip"
         {"labels": {"homepage.widget.word": SECRET}, "deploy": {"labels": {"a": SECRET}}},
         {"logging": {"driver": "splunk", "options": {"splunk-url": SECRET}}},
         {"x-ingress": [{"name": "shop", "users": [SECRET]}], "x-own": {SECRET: 1}},
+        {"environment": {f"PASSWORD:{SECRET}": "="}, "labels": {f"key {SECRET}": ""}},
         {"a_key_of_a_later_compose": SECRET},
     ],
 )

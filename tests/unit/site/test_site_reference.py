@@ -37,7 +37,7 @@ def test_generated_files_are_up_to_date(name):
 
 def test_the_constants_for_minions_match_the_schema():
     nodes = describe(Site)["keys"]["nodes"]
-    assert nodes["names"]["pattern"].endswith(f"(?:{site_nodes.NAME_PATTERN})")
+    assert nodes["names"]["pattern"] == site_nodes.NAME_PATTERN
     assert nodes["items"]["keys"]["roles"]["default"] == site_nodes.DEFAULT_ROLES
 
 

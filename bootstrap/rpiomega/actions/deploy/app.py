@@ -192,6 +192,8 @@ class AppDeployment:
 
     def run(self) -> None:
         """After `prepare`: deploy the app, and print the result. Raise as `run.deploy`."""
+        if not self.previous:
+            former_data.remember(self.cluster, self.facts.record.version.name, self.facts.record)
         if self.cluster.execute(plan_deploy(self.facts)):
             self.builds.collect()
         self.cluster.say(*self._describe_updates(self.facts.record))

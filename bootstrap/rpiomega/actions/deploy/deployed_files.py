@@ -7,10 +7,12 @@ copy of the site has seen.
 from __future__ import annotations
 
 import json
+import uuid
 from collections.abc import Mapping
 
 from omega.apps.records import history, source_store
 from omega.apps.records.record_store import DeploymentRecord
+from omega.apps.records.source_store import SourceSummary
 from omega.core import layout
 from rpiomega.actions.deploy import records, stored_sources
 from rpiomega.actions.deploy.stored_sources import StoredSources
@@ -28,6 +30,7 @@ from rpiomega.site.apps import ListedApp
 # They are compared like files, under these names.
 ENTRY = "its entry in the site file"
 OTHER_INPUTS = "its large files or the shell's variables"
+REMOVAL = "its removal"
 MAX_SHOWN_FILES = 10
 
 
@@ -46,7 +49,7 @@ def _of_stored(stored: StoredSources, entry: ListedApp | None) -> dict[str, str]
     return digests
 
 
-def require_seen(session: Session, name: str, own: Mapping[str, str]) -> None:
+def require_seen(session: Session, name: str, own: Mapping[str, str], is_in_site_folder: bool) -> None:
     """Raise Refused (``unseen_changes``) if these digests would undo a change that this copy of the site has not seen.
 
     The caller holds the lock of the app or stack.
@@ -62,9 +65,10 @@ def require_seen(session: Session, name: str, own: Mapping[str, str]) -> None:
     elif record:
         unseen = _older_than_deployment(session, name, record)
     else:
-        if summary.digest and seen.has_any(session.site_file, name):
-            hint = f"remove apps.{name} from the site file; to deploy it again, add --overwrite"
-            raise Refused("unseen_changes", f"{name} was removed, and this copy of the site has not seen that", hint)
+        # In the site folder, a pull takes the entry away. Any other project stays as it was.
+        was_deployed = bool(seen.versions_of(session.site_file, name).keys() - {REMOVAL})
+        if ENTRY in own or (was_deployed and not is_in_site_folder):
+            _require_removal_seen(session, name, summary)
         return
     if unseen:
         author = f" by {summary.author}" if summary.author else ""
@@ -73,6 +77,20 @@ def require_seen(session: Session, name: str, own: Mapping[str, str]) -> None:
         fetch = f"rpiomega site add --from {session.site.master.address}"
         hint = f"run `git pull`; move away the files that git ignores, and run `{fetch}`; or undo them with --overwrite"
         raise Refused("unseen_changes", cause, hint)
+
+
+def _require_removal_seen(session: Session, name: str, summary: SourceSummary) -> None:
+    """Raise Refused if an app without a record was removed, and not by this copy of the site."""
+    removal = summary.files.get(REMOVAL)
+    if not removal and not summary.digest:  # an interrupted `rm` leaves the digest of the last deployment
+        return
+    if removal in seen.versions_of(session.site_file, name).get(REMOVAL, []):
+        return
+    author = f" by {summary.author}" if removal else ""
+    hint = "to deploy it again, add --overwrite"
+    if name in session.site.apps:
+        hint = f"run `git pull`, or remove apps.{name} from the site file; {hint}"
+    raise Refused("unseen_changes", f"{name} was removed{author}, and this copy of the site has not seen that", hint)
 
 
 def _older_than_deployment(session: Session, name: str, record: DeploymentRecord) -> list[str]:
@@ -104,8 +122,15 @@ def begin(session: Session, name: str, own: Mapping[str, str]) -> None:
     remember(session, name, own)
 
 
+def record_removal(session: Session, name: str) -> None:
+    """Replace the master's digests with the mark of a removal, which only this copy of the site has seen."""
+    mark = {REMOVAL: uuid.uuid4().hex}
+    remember(session, name, mark)
+    connect_master(session).invoke(source_store.clear_digest, layout.SECRETS, name, mark, history.author())
+
+
 def remember(session: Session, name: str, deployed: Mapping[str, str]) -> None:
-    """Record that this copy of the site has seen these digests on the master; none for an app that was removed."""
+    """Record that this copy of the site has seen these digests on the master."""
     seen.replace_all(session.site_file, {path: [digest] for path, digest in deployed.items()}, name)
 
 

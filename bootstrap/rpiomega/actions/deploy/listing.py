@@ -196,7 +196,7 @@ def forget(session: Session, name: str) -> None:
     """Remove the entry of an app that was removed, which the next `deploy` would otherwise bring back."""
     if session.dry_run:
         return
-    deployed_files.remember(session, name, {})
+    deployed_files.record_removal(session, name)
     if name in session.site.apps:
         _write(session, app_list.without_entry(session.site_file.read_text(encoding="utf-8"), name))
         session.say(f"{session.site_file}: removed apps.{name}; the project's files remain")

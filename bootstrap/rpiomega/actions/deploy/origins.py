@@ -1,9 +1,10 @@
-"""Says where the data of each new mount of an app comes from, and asks if only a part of it has arrived."""
+"""Says where the data of each new mount of an app comes from. Asks about the node's files, and missing data."""
 
 from __future__ import annotations
 
 import os
 import re
+import sys
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -41,7 +42,8 @@ def confirm(
 ) -> bool:
     """Print the origin of each mount that `old` lacks, and return whether to deploy.
 
-    A first deployment asks if some mounts have data while others are missing. --yes accepts that.
+    At a terminal, it asks before the app gets files that the node already has. A first deployment asks if some mounts
+    have data while others are missing. --yes accepts both.
 
     :param sources: as `Conversion.sources`
     :raises BadInput: nobody can be asked
@@ -52,10 +54,29 @@ def confirm(
     origins = [_Finder(record, sources, report).origin_of(mount) for mount in mounts]
     if origins:
         session.say(f"{'new mounts' if old else 'mounts'} of {version.name}:", *_table(origins))
+    if not _accept_node_files(session, record, old, report):
+        return False
     if old:
         session.say(*_undeployed_changes(version, sources, report))
         return True
     return _accept_missing_data(session, version, origins)
+
+
+def _accept_node_files(session: Session, record: AppRecord, old: AppVersion | None, report: NodeReport) -> bool:
+    version = record.version
+    uses = version.paths()
+    earlier = old.paths() if old else {}
+    allowed = {key.partition(":")[2].removesuffix(":ro") for key in record.permissions}
+    statements = []
+    for path in sorted((uses.keys() & report.found) - allowed):
+        if uses[path] != "read-only" and earlier.get(path, "read-only") == "read-only":
+            statements.append(f"{version.name} can change and delete the files that {record.node} has in {path}")
+        elif path in version.read_only_paths() and path not in earlier:
+            statements.append(f"{version.name} can read the files that {record.node} has in {path}")
+    session.say(*statements)
+    if not statements or session.dry_run or not sys.stdin.isatty():
+        return True
+    return session.confirm()
 
 
 def _accept_missing_data(session: Session, version: AppVersion, origins: list[Origin]) -> bool:

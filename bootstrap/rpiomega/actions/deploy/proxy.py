@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import functools
 import os
 import sys
 from collections.abc import Iterable, Mapping, Sequence
@@ -16,7 +17,7 @@ from omega.core import routes, small_files
 from rpiomega.apps import compose, ingress, names
 from rpiomega.apps.compose import Project
 from rpiomega.apps.proxy import caddy, handover, recognition, traefik
-from rpiomega.apps.proxy.container import Container
+from rpiomega.apps.proxy.container import Container, configs_of
 from rpiomega.apps.proxy.handover import Handover, Household
 from rpiomega.apps.proxy.known import TRAEFIK
 from rpiomega.apps.proxy.recognition import Proxy
@@ -163,25 +164,14 @@ def _traefik_networks(records: Iterable[DeploymentRecord]) -> set[str]:
 
 def _containers(project: Project) -> list[Container]:
     """Return a project's services. Only files in its folder are read: it has no permission for others yet."""
-    folder = os.path.realpath(project.folder)
-    inline: dict[str, str] = {}
-
-    def read(pattern: str) -> dict[str, str] | None:
-        return {pattern: inline[pattern]} if pattern in inline else small_files.read(pattern, folder)
-
+    read = functools.partial(small_files.read, folder=os.path.realpath(project.folder))
     containers = []
     for name, service in project.services.items():
         mounts = {}
         for mount in service.get("volumes", []):
             path = project.local_path(mount["source"]) if mount["type"] == "bind" else None
             mounts[mount["target"]] = str(path or "")
-        for section, directory in (("configs", "/"), ("secrets", "/run/secrets")):
-            for mount in service.get(section, []):
-                definition = project.model[section][mount["source"]]
-                source = definition.get("file", f"{section}:{mount['source']}")
-                mounts[os.path.join(directory, mount.get("target") or mount["source"])] = source
-                if "content" in definition:
-                    inline[source] = definition["content"]
+        mounts |= {target: entry["file"] for target, entry in configs_of(project, name) if "file" in entry}
         containers.append(Container(project, name, mounts, read))
     return containers
 

@@ -69,7 +69,7 @@ def data_of_other_nodes(session: Session, node: str) -> list[str]:
     """
     try:
         placement = SshCluster(session).placement
-        deployed = records.read_apps(session)
+        deployed = record_store.intact_apps(records.read_texts(session))
     except Failure:
         return []
     data = []
@@ -88,7 +88,7 @@ def allowed_paths(session: Session, node: str) -> list[str]:
     Without an answer of the master, return none: the restore then names the system locations that it has refused.
     """
     try:
-        deployed = records.read(session)
+        deployed = record_store.intact(records.read_texts(session))
     except Failure:
         return []
     paths = set()

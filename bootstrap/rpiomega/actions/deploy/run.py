@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import time
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass, replace
 
 from omega.apps.node.images.images import successors
@@ -23,7 +23,7 @@ from omega.plans.base import Plan
 from omega.plans.facts import read_stack_images
 from omega.plans.stack import deploy_stack
 from rpiomega.actions.build import Builds, always_pulls
-from rpiomega.actions.deploy import app, deployed_files, listing, lock, pins, proxy, records
+from rpiomega.actions.deploy import app, deployed_files, former_data, listing, lock, pins, proxy, records
 from rpiomega.actions.deploy.app import DeployRequest
 from rpiomega.actions.deploy.cluster import SshCluster
 from rpiomega.actions.deploy.consent import PermissionRequest
@@ -52,7 +52,7 @@ def deploy(session: Session, project: Project, request: DeployRequest) -> bool:
         if not request.ignore_missing:
             listing.require_complete(session, project)
         digests = listing.file_digests(session, project)
-        deployed_files.require_seen(session, project.name, digests)
+        deployed_files.require_seen(session, project.name, digests, bool(listing.located(session, project).site_folder))
         deployment = prepare(session, project, request, deployment_lock)
         if deployment:
             deployed_files.begin(session, project.name, digests)
@@ -124,9 +124,10 @@ def prepare(
         admitted = consent.admit(draft) if consent.ask(draft) else None
         if not admitted:
             return None
-        return StackDeployment(
-            cluster, project, converted, builds, admitted, None if request.new_data_path else previous
-        )
+        is_new = not previous and name not in swarm.stacks
+        if request.new_data_path:
+            previous = None
+        return StackDeployment(cluster, project, converted, builds, admitted, previous, is_new, request.allow)
 
 
 @contextlib.contextmanager
@@ -316,6 +317,8 @@ class StackDeployment:
     builds: Builds
     record: StackRecord
     previous: DeploymentRecord | None
+    is_new: bool
+    allow: Collection[str]
 
     def run(self) -> None:
         """Deploy the stack, and print the result."""
@@ -326,6 +329,9 @@ class StackDeployment:
         if self.previous:
             known = read_stack_images(cluster, successors(self.previous.services, record.services))
             cluster.execute(Plan([*data_path_questions(self.previous, record, known)], needs_confirmation=False))
+        if self.is_new:
+            former_data.confirm_stack(cluster, self.project.name, record, self.allow)
+        former_data.remember(cluster, self.project.name, record)
         deploy_stack(cluster, self.project.name, record)
         if not cluster.dry_run:
             self.builds.collect()

@@ -212,7 +212,7 @@ class Destination:
                     )
             elif item.fate == COPIED and (place := self._new_place(item)):
                 transfers.append(Transfer(item.origin, place, item.label, item.is_file))
-                trees.append(Tree(place).without([f"{place}/{naming.KEPT_ON_DISK}", f"{place}/lost+found"]))
+                trees.append(Tree(place).without([f"{place}/{layout.KEPT_ON_DISK}", f"{place}/lost+found"]))
         leftovers = [tree for tree in trees if tree.path == real_folder or self._is_leftover(tree.path)]
         handover = candidate.original.handover
         answers = handover.answers if handover else []

@@ -14,6 +14,7 @@ from rpiomega.actions.importing import comparison
 from rpiomega.actions.importing.candidate import Candidate
 from rpiomega.actions.importing.comparison import Difference
 from rpiomega.apps.compose import CLOCK_FILES, Project
+from rpiomega.apps.proxy.container import configs_of
 
 REBUILD = "run `docker compose build --pull` and `docker compose up -d`, and check the app; or push its image"
 RECREATE = "run `docker compose up -d --force-recreate` for it, and check that it works"
@@ -99,6 +100,9 @@ def _notes(original: Original, project: Project) -> Iterator[str]:
     for name, service in project.services.items():
         if service.get("network_mode") == "bridge":
             yield f"service {name} leaves Docker's default bridge for the app's own network"
+        for target, definition in configs_of(project, name):
+            if "file" not in definition:  # Docker does not report its content
+                yield f"NOT COMPARED: {target} of service {name}, which is written again from the files and .env"
     if any(network["name"] == routes.NETWORK for network in project.model["networks"].values()):
         yield f"it leaves the network {routes.NETWORK}, since the ingress has that name"
     for container in original.containers:

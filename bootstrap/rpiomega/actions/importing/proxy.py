@@ -21,7 +21,7 @@ from rpiomega.apps import ingress
 from rpiomega.apps.compose import Project
 from rpiomega.apps.proxy import handover, overrides, recognition
 from rpiomega.apps.proxy.container import Container
-from rpiomega.apps.proxy.handover import Handover, Household
+from rpiomega.apps.proxy.handover import Household
 from rpiomega.apps.proxy.known import TRAEFIK
 from rpiomega.apps.proxy.overrides import Overrides
 from rpiomega.apps.proxy.recognition import Proxy
@@ -53,8 +53,10 @@ class ProxyImport:
         site = self.cluster.session.site
         if self.answer == question.INGRESS and not site.ingress.address:
             raise BadInput("--proxy ingress needs an ingress", "set ingress.address in the site file, and apply")
-        if not (site.ingress.address or self.answer):
-            return candidates, []
+        if not site.ingress.address:
+            _withhold_labels(candidates)  # a later ingress would serve them without their proxy's logins
+            if not self.answer:
+                return candidates, []
         household = self._household([*candidates, *others])
         proxy = next((proxy for proxy in household.proxies if proxy.competes_with_ingress), None)
         if self.answer == question.INGRESS:
@@ -64,8 +66,9 @@ class ProxyImport:
             remaining, lines = self._settle_with(proxy, household, candidates, wanted)
         else:
             lines = self._settle_without_question(candidates, household)
-        if not any(other.program == TRAEFIK for other in household.proxies):
-            lines += _withhold_labels(remaining, household)
+        if not any(other.program == TRAEFIK for other in household.proxies):  # it may be out of sight
+            for service in _withhold_labels(remaining):
+                lines.append(f"warning: the ingress ignores the labels of {service}: their Traefik was not found")
         return remaining, lines
 
     def _settle_with(
@@ -219,17 +222,17 @@ def _as_reported(container: survey.Container, project: str, unread: str) -> Cont
     return Container(Project([], model, {}, "", []), name, image_ports=container.exposed, unread=unread)
 
 
-def _withhold_labels(candidates: Sequence[Candidate], household: Household) -> list[str]:
-    """Traefik's labels without a Traefik have served nothing, or are for one that is out of sight. Return the lines."""
-    names = {candidate.name for candidate in candidates}
-    plan = Handover()
-    for container in household.containers:
-        if container.project.name in names and ingress.traefik_labels(container.project, container.name):
-            plan.set(container, ingress.LABELS_KEY, False)
-    changes = Overrides(plan)
+def _withhold_labels(candidates: Sequence[Candidate]) -> list[str]:
+    """Keep the ingress from serving Traefik's labels. Return PROJECT/SERVICE for each service that has some."""
+    withheld = []
     for candidate in candidates:
-        _apply(candidate, changes)
-    return [f"warning: the ingress ignores the labels of {item}: their Traefik was not found" for item in plan.settings]
+        if not candidate.project:
+            continue
+        for name in candidate.project.services:
+            if ingress.traefik_labels(candidate.project, name):
+                candidate.override.setdefault("services", {}).setdefault(name, {})[ingress.LABELS_KEY] = False
+                withheld.append(f"{candidate.name}/{name}")
+    return withheld
 
 
 def _apply(candidate: Candidate, changes: Overrides) -> None:

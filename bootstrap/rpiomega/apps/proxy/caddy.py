@@ -24,6 +24,7 @@ from rpiomega.apps.proxy.route import (
     descendants,
     named,
     not_understood,
+    path_prefixes,
     unknown_routes,
 )
 
@@ -262,10 +263,12 @@ def _of_hosts(hosts: tuple[str, ...], block: list[Directive]) -> Iterator[Route]
     proxies = [(directive, is_partial) for directive, is_partial in handlers if directive.name == "reverse_proxy"]
     if not proxies and hosts:
         yield Route(hosts, None)
+    matchers = [item for item in descendants(block) if _has_matcher(item) or item.name.startswith(("@", "path"))]
+    paths = path_prefixes(word for item in matchers for word in item.arguments)
     for directive, is_partial in proxies:
         obstacle = "it rewrites the requests" if named(directive.block, "rewrite", "method") else ""
         for upstream in _upstreams(directive):
-            yield Route(hosts, upstream, users, guard, obstacle, is_partial)
+            yield Route(hosts, upstream, users, guard, obstacle, is_partial, paths=paths)
 
 
 def _restrictions(block: list[Directive]) -> Iterator[str]:

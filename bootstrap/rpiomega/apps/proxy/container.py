@@ -5,7 +5,8 @@ from __future__ import annotations
 import fnmatch
 import functools
 import glob
-from collections.abc import Callable, Collection, Mapping
+import posixpath
+from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -23,6 +24,14 @@ class Unreadable(Exception):
 
 def _no_files(_pattern: str) -> dict[str, str]:
     return {}
+
+
+def configs_of(project: Project, name: str) -> Iterator[tuple[str, dict[str, Any]]]:
+    """Yield (path in the container, definition) for the configs and secrets of a service."""
+    for section, directory in (("configs", "/"), ("secrets", "/run/secrets")):
+        for entry in project.services[name].get(section, []):
+            target = posixpath.join(directory, entry.get("target") or entry["source"])
+            yield target, project.model[section][entry["source"]]
 
 
 @dataclass(frozen=True, eq=False)
@@ -121,9 +130,19 @@ class Container:
         ports = [port for port in self.service.get("ports", []) if str(port.get("published")) in ("80", "443")]
         return max({port.get("host_ip") or "" for port in ports} - {"0.0.0.0", "::"}, default="")
 
+    @functools.cached_property
+    def copied(self) -> dict[str, str]:
+        """{path: text} of the configs and secrets without a file. Compose copies them, so they are not `mounts`."""
+        texts = {}
+        for target, definition in configs_of(self.project, self.name):
+            if "file" not in definition:
+                variable = definition.get("environment", "")
+                texts[target] = self.project.variables.get(variable, definition.get("content", ""))
+        return texts
+
     def is_mounted(self, path: str) -> bool:
         """Return whether a path comes from a mount, and not from the image."""
-        return any(within(path, target) for target in self.mounts)
+        return path in self.copied or any(within(path, target) for target in self.mounts)
 
     def read(self, pattern: str) -> dict[str, str]:
         """Return {path: text} of the mounted files that match a glob pattern, sorted. Raise Unreadable."""
@@ -139,4 +158,7 @@ class Container:
                 raise Unreadable(f"{pattern} is out of reach, or larger than the limit of {MAX_SIZE // 10**6} MB")
             for path, text in texts.items():
                 found[target + path.removeprefix(source)] = text
+        for path, text in self.copied.items():
+            if path.count("/") == pattern.count("/") and fnmatch.fnmatch(path, pattern):
+                found[path] = text
         return dict(sorted(found.items()))

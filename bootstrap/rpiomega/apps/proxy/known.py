@@ -65,5 +65,5 @@ def unknown_parts(proxy: Container, program: str, used_variables: Collection[str
     for entry in service.get("extra_hosts") or ():
         if not entry.startswith("host.docker.internal"):
             yield "its `extra_hosts`"
-    for target in filter(_PROGRAM_PATHS.fullmatch, proxy.mounts):
+    for target in filter(_PROGRAM_PATHS.fullmatch, [*proxy.mounts, *proxy.copied]):
         yield f"its mount at {target}"

@@ -43,6 +43,7 @@ def _mentioned(client: Container, names: Collection[str]) -> Iterator[str]:
 
 def _files(container: Container) -> Iterator[str]:
     """Yield the mounted files, and the configuration files at the top of each mounted directory."""
+    yield from container.copied.values()
     for target in container.mounts:
         for pattern in (target, *(f"{target}/{name}" for name in _CONFIGURATION_FILES)):
             try:

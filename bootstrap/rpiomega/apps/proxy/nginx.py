@@ -18,6 +18,7 @@ from rpiomega.apps.proxy.route import (
     descendants,
     named,
     not_understood,
+    path_prefixes,
     unknown_routes,
     users_in,
 )
@@ -173,7 +174,7 @@ def _of_server(configuration: Configuration, server: list[Directive], groups: di
         users, missing = _login(configuration, scope)
         is_partial = path not in (("/",), ("^~", "/"))
         for upstream in _upstreams(scope, groups):
-            yield Route(hosts, upstream, users, guard or missing, is_partial=is_partial)
+            yield Route(hosts, upstream, users, guard or missing, is_partial=is_partial, paths=path_prefixes(path))
 
 
 def _is_replaced_by_ingress(directive: Directive) -> bool:

@@ -10,6 +10,7 @@ from omega.core import routes
 
 _UPSTREAM = re.compile(r"((?P<scheme>https?)://)?(?P<host>[\w.-]*)(:(?P<port>[0-9]{1,5}))?/?")
 _HOST = re.compile(r"(?!localhost$)[a-z0-9-]*[a-z][a-z0-9-]*(\.[a-z0-9*-]+)*")  # SWAG writes `sonarr.*`
+_PATH_PREFIX = re.compile(r"\^?(/(\\?[\w/%~@:,=-]|\\?\.(?![*+]))*)")
 # The request headers that a proxy may set. Another one may be a login, or remove what a client has forged.
 FORWARDING_HEADER = re.compile(
     r"accept-encoding|connection|early-data|(if-)?range|host|proxy|sec-websocket-\w+|upgrade|x-nginx-proxy|x-real-ip"
@@ -58,6 +59,7 @@ class Route:
     :param is_partial: it has only some paths
     :param is_native: it is in Traefik's labels, which work unchanged in the ingress
     :param doubt: why the proxy may not do what the other fields say, as a clause
+    :param paths: the path prefixes that its rules name
     """
 
     hosts: tuple[str, ...]
@@ -68,6 +70,7 @@ class Route:
     is_partial: bool = False
     is_native: bool = False
     doubt: str = ""
+    paths: tuple[str, ...] = field(default=(), compare=False)
 
     def doubted(self, doubt: str) -> Route:
         """Return it with a `doubt`, unless that is "". The ingress then takes neither the route nor its labels."""
@@ -132,20 +135,32 @@ def combined(found: Iterable[Route]) -> list[Route]:
 
 
 def _of_one_host(parts: list[Route]) -> Iterator[Route]:
-    guard = max(part.guard for part in parts)
+    guard = _guard_of(parts)
     doubt = max(part.doubt for part in parts)
     users = max(part.users for part in parts)
-    if not guard and any(part.users != users for part in parts):
-        guard = "a login for only some of its requests"
     upstreams = dict.fromkeys(part.upstream for part in parts)
     projects = {upstream.project for upstream in upstreams if upstream}  # in the ingress, a name belongs to one
     obstacle = max(part.obstacle for part in parts)
     is_partial = len(upstreams) > 1 or all(part.is_partial for part in parts)
     is_native = len(projects) == 1 and not doubt and all(part.is_native for part in parts)
+    paths = tuple(sorted({path for part in parts for path in part.paths}))
     for upstream in upstreams:
         if not upstream and len(upstreams) > 1:
             continue
-        yield Route(parts[0].hosts, upstream, users, guard, obstacle, is_partial, is_native, doubt)
+        yield Route(parts[0].hosts, upstream, users, guard, obstacle, is_partial, is_native, doubt, paths)
+
+
+def _guard_of(parts: list[Route]) -> str:
+    guard = max(part.guard for part in parts)
+    if not guard and len({part.users for part in parts}) > 1:
+        return "a login for only some of its requests"
+    return guard
+
+
+def path_prefixes(patterns: Iterable[str]) -> tuple[str, ...]:
+    """Return the literal beginning of each word that is a path, or a pattern for paths."""
+    matches = map(_PATH_PREFIX.match, patterns)
+    return tuple(match[1].replace("\\", "") for match in matches if match)
 
 
 def users_in(text: str) -> tuple[str, ...]:

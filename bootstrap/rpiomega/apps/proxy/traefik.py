@@ -19,7 +19,15 @@ from omega.core import limited_yaml, routes
 from omega.core.input_limits import MAX_DEPTH
 from rpiomega.apps.proxy.configuration import Configuration, check_depth
 from rpiomega.apps.proxy.container import Container, Unreadable
-from rpiomega.apps.proxy.route import FORWARDING_HEADER, Route, Upstream, not_understood, unknown_routes, users_in
+from rpiomega.apps.proxy.route import (
+    FORWARDING_HEADER,
+    Route,
+    Upstream,
+    not_understood,
+    path_prefixes,
+    unknown_routes,
+    users_in,
+)
 
 Options = dict[str, str]  # {dotted key in lower case: value}; a list is joined with commas
 _STATIC_FILES = ("/etc/traefik/traefik.*", "/traefik.*", "/root/.config/traefik.*")
@@ -252,7 +260,8 @@ def _of_router(
         return
 
     rule = router.get("rule", "")
-    route = Route(tuple(routes.host_arguments(rule)), upstream, is_partial=not _ONLY_HOSTS.fullmatch(rule))
+    paths = path_prefixes(re.split('[`"]', rule))
+    route = Route(tuple(routes.host_arguments(rule)), upstream, is_partial=not _ONLY_HOSTS.fullmatch(rule), paths=paths)
     for reference, options in [*installation.middlewares_of_entry_points(router), *own]:
         route = _with_middleware(route, reference, options, installation.proxy)
     route = _with_restrictions(route, router, installation)

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Annotated
 
+from omega.apps.node import runtime
 from omega.apps.node.checkpoints import store
 from omega.apps.records import history, placement_history, record_store
 from omega.core import files, formats, layout
@@ -19,13 +20,15 @@ from omega.master.unattended import journal
 from rpiomega.node.board import Board
 
 # The kinds of files.
-RECORD, LIST, KEPT, JOURNAL = "record", "list", "kept", "journal"
-SafePath = Annotated[str, Matches("(/[A-Za-z0-9_][A-Za-z0-9_.-]*)*")]  # in a command that the owner copies
+RECORD, LIST, KEPT, JOURNAL, STATE = "record", "list", "kept", "journal", "state"
+SafePath = Annotated[str, Matches("(/[.]?[A-Za-z0-9_][A-Za-z0-9_.-]*)*")]  # in a command that the owner copies
 _JSON_FILES = {
     f"{layout.APP_RELEASES}/*": JOURNAL,
     f"{layout.ORIGINALS}/*.json": JOURNAL,
     f"{layout.BACKUP_STATE}/restores/*.json": JOURNAL,
+    f"{layout.BACKUP_STATE}/snapshots-*.json": LIST,
     f"{layout.BACKUP_CONFIG}/repositories.json": LIST,
+    f"{layout.APP_DATA}/*/{runtime.STATE_FILE}": STATE,
     f"{layout.SECRETS}/consul/revoked.json": LIST,
     f"{layout.SECRETS}/stacks/*.history/sources-summary.json": LIST,
     layout.UPGRADE_JOURNAL: JOURNAL,
@@ -38,7 +41,7 @@ class DamagedFile:
     """A file that cannot be read. `copy`: for the RECORD of an app, an intact one of the version that it runs."""
 
     path: SafePath
-    kind: Annotated[str, Matches(f"{RECORD}|{LIST}|{KEPT}|{JOURNAL}")]
+    kind: Annotated[str, Matches(f"{RECORD}|{LIST}|{KEPT}|{JOURNAL}|{STATE}")]
     copy: SafePath = ""
 
 

@@ -18,7 +18,7 @@ from omega.apps.node.importing import originals
 from omega.apps.node.oom_kills import OomKill
 from omega.apps.records import record_store
 from omega.apps.state import AppState
-from omega.core import arp, dockerd, events, layout, mounts, remote_placement, revisions, service_data
+from omega.core import arp, dockerd, events, layout, mounts, remote_placement, revisions, security_updates, service_data
 from omega.core.schema import Keys, Name
 from omega.master.unattended import journal
 from omega.master.unattended.notices import Notice
@@ -131,6 +131,7 @@ class ClusterStatus:
     :param memory: app, stack or single service -> the bytes that its containers use on this node
     :param log: see `omega.core.events`
     :param update_problems: of the unattended updates (the master only)
+    :param has_failed_security_updates: see `omega.core.security_updates`
     :param damage: see `rpiomega.node.doctor.damage`
     :param applied: see `omega.core.revisions`
     :param busy: "Docker" or "Consul" if it has not responded because the node is overloaded; the rest is then
@@ -163,6 +164,7 @@ class ClusterStatus:
     memory: dict[str, int] = field(default_factory=dict)
     log: list[events.Event] = field(default_factory=list)
     update_problems: list[Notice] = field(default_factory=list)
+    has_failed_security_updates: bool = False
     damage: dict[Name, str] = field(default_factory=dict)
     applied: revisions.Applied = field(default_factory=revisions.Applied)
     damaged_files: list[stored_files.DamagedFile] = field(default_factory=list)
@@ -206,6 +208,7 @@ def read_cluster_status(board: Board, ingress: str = "") -> ClusterStatus:
         **(_apps() if info and board.live else {}),
         log=events.read(board.path(events.PATH)),
         update_problems=journal.open_problems() if board.live else [],
+        has_failed_security_updates=bool(security_updates.failing_since(board.path(security_updates.STAMPS))),
         has_ingress=bool(ingress) and board.live and arp.is_own_address(ingress),
         pool=replicas.read_status() if board.live else None,
         damage=damage.find(board, info, consul.error),

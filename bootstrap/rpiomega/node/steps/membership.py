@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Annotated
 
-from omega.core import layout
+from omega.core import layout, secret_file
 from omega.core.schema import Matches
 from rpiomega.node import formula_tree, mark, saltkeys
 from rpiomega.node.board import Board
@@ -22,6 +22,12 @@ from rpiomega.node.steps.workload import Workload, read_workload
 ACCEPTED = "/etc/salt/pki/master/minions"
 # The secrets that the master cannot generate, below layout.SECRETS.
 PROVIDED_SECRETS = ("acme/*", "b2/*", "monitoring/*", "backup/nodes/*/key")
+# Those that it generates only if their file is missing.
+GENERATED_SECRETS = (
+    *(layout.DASHBOARD_PASSWORD, "revision.key", "backup/recovery", "backup/disk/logins/*", "registry/pull.password"),
+    *("consul/gossip.key", "consul/management.token", "consul/nodes/*/token"),
+    *("consul/ca.pem", "**/ca-key.pem", "**/key.pem", f"{layout.LOCAL_CA}/root.pem", f"{layout.LOCAL_CA}/cert.pem"),
+)
 
 
 @dataclass(frozen=True)
@@ -38,7 +44,7 @@ class Membership:
     it blocks as a master; `secrets`: the result of `provided_secrets`; `is_renumbering`: as a master, whether
     `rpiomega up` has begun to change the nodes' addresses, and has not finished; `site_files`: name -> digest of
     the owner's salt/ and pillar/ on a master; `workload`: what the owner runs on a board that is not in the cluster
-    yet.
+    yet; `empty_secrets`: the result of that function.
     """
 
     start: list[str]
@@ -60,6 +66,7 @@ class Membership:
     is_renumbering: bool = False
     site_files: dict[str, str] = field(default_factory=dict)
     workload: Workload = field(default_factory=Workload)
+    empty_secrets: list[str] = field(default_factory=list)
 
 
 def provided_secrets(board: Board) -> list[str]:
@@ -68,9 +75,16 @@ def provided_secrets(board: Board) -> list[str]:
     usable = []
     for pattern in PROVIDED_SECRETS:
         for file in folder.glob(pattern):
-            if file.is_file() and file.stat().st_size and not file.stat().st_mode & 0o077:
+            if file.is_file() and secret_file.read(file) and not file.stat().st_mode & 0o077:
                 usable.append(str(file.relative_to(folder)))
     return sorted(usable)
+
+
+def empty_secrets(board: Board) -> list[str]:
+    """Return the paths of the GENERATED_SECRETS whose file has no secret."""
+    folder = Path(board.path(layout.SECRETS))
+    files = [file for pattern in GENERATED_SECRETS for file in folder.glob(pattern) if file.is_file()]
+    return sorted(str(file.relative_to(folder)) for file in files if not secret_file.read(file))
 
 
 def read_membership(board: Board, peer: str = "") -> Membership:
@@ -95,6 +109,7 @@ def read_membership(board: Board, peer: str = "") -> Membership:
         formula_version=formula_tree.version(board),
         evicted=[path.rpartition(layout.EVICTED.format(""))[2] for path in glob.glob(board.path(block_file("*")))],
         secrets=provided_secrets(board),
+        empty_secrets=empty_secrets(board),
         is_renumbering=board.exists(renumbering.MARKER),
         architecture=board.architecture(),
         ssh=links.ssh_connection(),

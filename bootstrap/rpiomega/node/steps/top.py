@@ -91,7 +91,7 @@ def _unused_images(seconds: float) -> set[str] | None:
 
 
 def _locate(board: Board, containers: Sequence[Container], table: disks.MountTable, docker_root: str) -> list[Disk]:
-    versions = runtime.versions()
+    versions = runtime.versions(skip_unreadable=True)
     # Without the containers, every volume would seem unused.
     listed = _ask_docker(board, "/volumes", LIST_TIMEOUT) if containers else None
     volumes = (listed or {}).get("Volumes") or []

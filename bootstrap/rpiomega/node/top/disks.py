@@ -18,8 +18,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 
-from omega.apps import naming
-from omega.core import mount_health, mounts
+from omega.core import layout, mount_health, mounts
 from omega.core.mounts import MountedFileSystem
 from omega.core.service_data import MEMORY_FILE_SYSTEMS, NETWORK_FILE_SYSTEMS
 from rpiomega.node.doctor import storage
@@ -49,7 +48,7 @@ def locate(items: Iterable[DiskItem], table: MountTable, expected: Collection[st
 
     disks = {}
     for point in sorted({_path_of(point, table) for point in table if _is_local_disk(table[point])}):
-        kept = DiskItem(model.KEPT, path=os.path.join(point, naming.KEPT_ON_DISK))
+        kept = DiskItem(model.KEPT, path=os.path.join(point, layout.KEPT_ON_DISK))
         disks[point] = Disk(point, [kept])
     for item in by_path.values():
         point = mounts.mount_point(item.path, [*table, *expected])
