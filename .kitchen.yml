@@ -63,7 +63,7 @@ suites:
       command: >-
         .venv/bin/python -m pytest -p no:cacheprovider --hosts=docker://$KITCHEN_CONTAINER_ID
         --site=tests/kitchen/single.sls
-        -k "not (test_apps or test_board or test_repo or test_updates.py)" tests/verify
+        -k "not (test_apps or test_board or test_catch_up or test_repo or test_updates.py)" tests/verify
 
   # The master of a larger site, before its other nodes exist: it starts Consul and the swarm alone.
   - name: master
@@ -76,7 +76,7 @@ suites:
       command: >-
         .venv/bin/python -m pytest -p no:cacheprovider --hosts=docker://$KITCHEN_CONTAINER_ID
         --site=tests/kitchen/cluster.sls
-        -k "not (test_apps or test_board or test_repo or test_updates.py or every_node)" tests/verify
+        -k "not (test_apps or test_board or test_catch_up or test_repo or test_updates.py or every_node)" tests/verify
 
   # On these, Consul and the swarm need the master, which test-kitchen's containers cannot reach: the lab tests that.
   - name: manager
@@ -89,7 +89,7 @@ suites:
       command: >-
         .venv/bin/python -m pytest -p no:cacheprovider --hosts=docker://$KITCHEN_CONTAINER_ID
         --site=tests/kitchen/cluster.sls
-        -k "not (test_apps or test_board or test_repo or test_updates.py
+        -k "not (test_apps or test_board or test_catch_up or test_repo or test_updates.py
         or test_image_cache or test_consul or test_swarm)" tests/verify
 
   - name: worker
@@ -102,5 +102,5 @@ suites:
       command: >-
         .venv/bin/python -m pytest -p no:cacheprovider --hosts=docker://$KITCHEN_CONTAINER_ID
         --site=tests/kitchen/cluster.sls
-        -k "not (test_apps or test_board or test_repo or test_updates.py
+        -k "not (test_apps or test_board or test_catch_up or test_repo or test_updates.py
         or test_image_cache or test_consul or test_swarm)" tests/verify

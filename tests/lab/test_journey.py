@@ -759,6 +759,7 @@ def test_a_power_cut_fails_the_replicated_app_over_and_sends_alerts(cluster):
     household.check(cluster.lab, timeout=240)
     assert cluster.node_of("db") == VICTIM
     cluster.wait_healthy()
+    assert "Traceback" not in cluster.on(VICTIM, "journalctl -b -u rpiomega-autostart -u 'rpiomega-catch-up*'")
     assert [message["title"] for message in phone.take_messages(1)] == [f"Resolved: {alert['title']}"]
     reports.check_loss(failover, later_page)
     if LAST_WRITE not in copied:
