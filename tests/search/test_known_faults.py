@@ -11,7 +11,8 @@ from unittest import mock
 import pytest
 
 from omega.apps.node.importing import answers, originals
-from omega.core import files
+from omega.apps.records import record_store
+from omega.core import files, layout
 from omega.core.errors import Failure
 from tests.search import owner
 from tests.search.home import MASTER, STORAGE, WORKER, volume_of
@@ -356,15 +357,19 @@ def test_another_project_does_not_start_on_the_data_of_a_removed_app_unasked(hom
     assert home.started_on("films") > before
 
 
-def test_another_project_does_not_start_on_the_data_of_a_failed_first_deployment_unasked(home):
+@pytest.mark.parametrize("is_damaged", [False, True])
+def test_another_project_does_not_start_on_the_data_of_a_failed_first_deployment_unasked(home, is_damaged):
     home.projects["films"] = Compose()
     home.publish("films")
     with mock.patch("omega.apps.node.runtime.App._up", side_effect=Failure("invalid volume specification")):
         assert home.run(f"deploy films --node {MASTER}").error
+    if is_damaged:
+        with home.world.nodes[MASTER].entered():
+            files.write(record_store.history_path(layout.SECRETS, "films", "outline.json"), "{")
     other = owner._project("films", Compose(), Path("/elsewhere"))
     with mock.patch.object(owner, "_project", lambda *_: other):
         assert home.run(f"deploy films --node {MASTER}").error.kind == "former_data"
-    done(home.run(f"deploy films --node {MASTER}"))
+    done(home.run(f"deploy films --node {MASTER}" + (" --allow=former-data" if is_damaged else "")))
 
 
 def test_a_master_with_a_full_card_still_lists_the_backups():

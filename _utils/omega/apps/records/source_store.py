@@ -6,6 +6,7 @@ They are among its earlier records: private, in the master's backups, in no pill
 
 from __future__ import annotations
 
+import contextlib
 import glob
 import os
 from dataclasses import asdict, dataclass, field, replace
@@ -95,12 +96,14 @@ def save_outline(secrets: str, name: str, text: str) -> None:
 
 
 def read_outline(secrets: str, name: str) -> Optional[record_store.StackRecord]:
-    """Return the record of `save_outline`; None if it is absent or damaged, so that the owner has to be asked."""
-    try:
-        record = record_store.parse(files.read(record_store.history_path(secrets, name, _OUTLINE)) or "", name)
-    except record_store.DamagedRecord:
+    """Return the record of `save_outline`, or None. A damaged one has no `source`, so it matches no project."""
+    text = files.read(record_store.history_path(secrets, name, _OUTLINE))
+    if text is None:
         return None
-    return record if isinstance(record, record_store.StackRecord) else None
+    with contextlib.suppress(record_store.DamagedRecord):
+        if isinstance(record := record_store.parse(text, name), record_store.StackRecord):
+            return record
+    return record_store.StackRecord(0.0, 0)
 
 
 def _write_summary(secrets: str, name: str, summary: SourceSummary) -> None:

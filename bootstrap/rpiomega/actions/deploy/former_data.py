@@ -84,7 +84,7 @@ def _ask(
     if removed and removed.source == record.source and _programs(removed) <= _programs(record):
         return
     statement = f"{record.source} would start on the data that the removed {name} has left on {', '.join(nodes)}"
-    if removed:
+    if removed and removed.source:
         images = ", ".join(sorted({image for _, image in _programs(removed)}))
         statement += f"; that was {removed.source} with {images}"
     hint = (
