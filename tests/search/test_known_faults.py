@@ -262,8 +262,9 @@ def test_the_undo_of_a_restore_names_the_files_that_it_has_not_returned(home):
     assert any(rest in line for line in undo.output)
 
 
-def test_a_restore_returns_the_lost_files_of_a_library_that_is_not_empty(home):
-    home.deploy("photos", {PHOTOS: "library"})
+@pytest.mark.parametrize("use", ["library", "shared"])
+def test_a_restore_returns_the_lost_files_of_a_library_that_is_not_empty(home, use):
+    home.deploy("photos", {PHOTOS: use})
     added = {file for file in home.add_files() if file.path.startswith(PHOTOS)}
     home.run("backup now pi1")
     home.delete_files()

@@ -234,6 +234,10 @@ class AppVersion:
         """Return those `paths` that hold data."""
         return [path for path, use in self.paths().items() if use == "data"]
 
+    def shared_paths(self) -> list[str]:
+        """Return those `paths` that are labelled as shared."""
+        return [path for path, use in self.paths().items() if use == service_data.SHARED]
+
     def read_only_paths(self) -> list[str]:
         """Return those `paths` of the node that the app only reads, and that may have files of people."""
         paths = [path for path, use in self.paths().items() if use == "read-only"]
@@ -257,7 +261,8 @@ class AppVersion:
 
     def backed_up_volumes(self) -> list[str]:
         """Return the names of its data in backups. A volume with a mode of its own is not in the folder's snapshot."""
-        return [folder_of(self.name), *self.data_paths(), *self.read_only_libraries(), *sorted(self.names("volumes"))]
+        paths = [*self.data_paths(), *self.shared_paths(), *self.read_only_libraries()]
+        return [folder_of(self.name), *paths, *sorted(self.names("volumes"))]
 
     def may_be_job(self, name: str) -> bool:
         """Return whether a service may be meant to end: it has no port, and Docker does not restart it."""

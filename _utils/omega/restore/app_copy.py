@@ -63,7 +63,8 @@ class AppCopy:
         if disk := runtime.absent_disk(folder, version.disks.get(folder, "")):
             raise Refused("no_space", f"the disk at {disk} is not mounted", "connect it")
         memory = resources.memory_limits(version, resources.used_memory(version.name), resources.available_memory())
-        data = [item for item in data if item.path not in version.read_only_libraries()]  # a copy reads the live one
+        read_live = [*version.read_only_libraries(), *version.shared_paths()]
+        data = [item for item in data if item.path not in read_live]
         sizes = {item.path: item.measure() for item in data}
         too_large = [path for path in sizes if sizes[path] > LARGE_PATH and not within(path, folder)]
         chosen = [item for item in data if item.path not in too_large]
