@@ -97,7 +97,7 @@ class Household:
         self.troubled_steps = 0  # since all apps and disks were last well
         self.projects = {}  # {app: the last Compose file}
         self.second_checkout = {}  # likewise
-        self._deployed = {}  # {app: the Compose file of the last deployment that has reached its plan}
+        self._deployed = {}  # {app: the last Compose file that has reached its plan since the checkouts agreed}
         self.original = None
         self.between_calls = lambda: None
         self._commands = []
@@ -139,6 +139,7 @@ class Household:
         if command.plan or owner.seen_by(self.world, app, CHECKOUTS[1]) != before:
             self.projects[app] = self.second_checkout[app] = compose
             owner.copy_checkout(self.world, app, *reversed(CHECKOUTS))
+            self._deployed.pop(app, None)
         else:
             self._update_second_checkout(app)
         return command
@@ -146,6 +147,7 @@ class Household:
     def _update_second_checkout(self, app):
         self.second_checkout[app] = self.projects[app]
         owner.copy_checkout(self.world, app, *CHECKOUTS)
+        self._deployed.pop(app, None)
 
     @step
     def export(self, app, cut=None):

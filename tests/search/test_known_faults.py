@@ -338,6 +338,13 @@ def test_an_outdated_checkout_does_not_undo_a_deployment(home, step):
     done(home.deploy("films", variable=3))
 
 
+def test_a_checkout_repeats_its_own_deployment_that_has_ended_before_the_plan(home):
+    home.deploy("photos", {PHOTOS: "own"})
+    assert not home.deploy_from_second_checkout("photos", variable=2, cut=Cut(4, "space")).plan
+    home.repair()
+    done(home.deploy_from_second_checkout("photos"))
+
+
 def test_an_export_has_the_last_write_and_the_files_of_people(home):
     home.deploy("photos", {PHOTOS: "own"})
     home.add_files()
@@ -402,7 +409,11 @@ def test_a_master_with_a_full_card_still_lists_the_backups():
         ("D9", 5, test_a_rebuild_keeps_the_route_of_a_former_copy_private),
         ("expiry", 1, functools.partial(test_an_edit_that_a_rollback_has_replaced_never_expires, has_bucket=True)),
         ("pruning", 7, test_the_checkpoint_of_an_update_outlasts_a_rollback_and_the_way_forward),
-        ("library", 7, test_a_restore_returns_the_lost_files_of_a_library_that_is_not_empty),
+        (
+            "library",
+            7,
+            functools.partial(test_a_restore_returns_the_lost_files_of_a_library_that_is_not_empty, use="library"),
+        ),
         ("checkout", 5, functools.partial(test_an_outdated_checkout_does_not_undo_a_deployment, step=None)),
     ],
 )
