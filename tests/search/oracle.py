@@ -146,6 +146,7 @@ class Oracle:
         self.in_place = {node: {} for node in NODES}  # {node: {path: File}}
         self.displaced = {}  # {File: Displaced}
         self._checked_backups = set()
+        self._superseded = set()  # what an app has overwritten or deleted, and has not started on since
 
     def begin(self, command):
         if not command.app:
@@ -170,6 +171,8 @@ class Oracle:
 
     def note_files(self, node, written, deleted=()):
         """Note what an app or a person has done."""
+        former = map(self.in_place[node].get, [*deleted, *(file.path for file in written)])
+        self._superseded |= {file for file in former if file and not file.path.endswith(".jpg")}
         self.in_place[node] |= {file.path: file for file in written}
         for path in deleted:
             self.in_place[node].pop(path, None)
@@ -203,6 +206,7 @@ class Oracle:
             return
         commit = self._require_commit(app, lambda path: home.files_of(app, path), f"{app} starts on {node} with")
         facts.started_on = commit.serial
+        self._superseded -= {file for file in self.in_place[node].values() if f"/{app}." in file.path}
         if commit.image.generation > image.generation and not facts.is_asked_to("rollback (?!.*--with-data)"):
             raise Violation(3, f"{image} of {app} starts on the data of {commit.image}")
         oldest = min((change.serial for change in facts.changes), default=facts.serial)
@@ -290,7 +294,8 @@ class Oracle:
             app = change.command.app
             if not has_gone and change.puts_files_back:
                 self._note_put_back(file)
-            elif has_gone:
+                self._superseded.discard(file)
+            elif has_gone and file not in self._superseded:
                 self.displaced[file] = Displaced(app, list(self.apps[app].changes))
         for file in after.values():
             if file.path not in before or before[file.path] != file:

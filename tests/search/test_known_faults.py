@@ -15,7 +15,7 @@ from omega.apps.records import record_store
 from omega.core import files, layout
 from omega.core.errors import Failure
 from tests.search import owner
-from tests.search.home import MASTER, STORAGE, WORKER, volume_of
+from tests.search.home import MASTER, STORAGE, WORKER, volume_of, volume_of
 from tests.search.household import Cut, household
 from tests.search.mutations import MUTATIONS
 from tests.search.oracle import Violation
@@ -431,6 +431,26 @@ def test_an_export_of_a_whole_disk_lacks_its_kept_data(home):
     home.deploy("films", {STORAGE: "own"})
     home.update("films", is_bad=True)
     done(home.export("films"))
+
+
+def test_the_photos_on_a_disk_below_a_volume_do_not_make_that_a_library(home):
+    home.deploy("films", {FILMS: "own"})
+    before = home.last_write("films")
+    home.update("films")
+    home.mount_disk(MASTER, f"{volume_of('films')}/disk2")
+    for _ in range(10):
+        home.add_files()
+    done(home.run("rollback films --with-data"))
+    assert home.started_on("films") == before
+
+
+def test_what_an_app_has_overwritten_may_expire_although_a_cut_rollback_has_shown_it(home):
+    home.deploy("books", {"/srv/books": "own"})
+    home.deploy("photos", {FILMS: "own"})
+    home.update("books")
+    cut(home.run("rollback books 1 --with-data", cut=Cut("os.chmod /srv/rpiomega-data/books$")))
+    home.pass_days(15)
+    assert not kept(home, "before-update")
 
 
 def test_a_cut_rm_leaves_no_half_of_the_data_for_the_next_deployment(home):

@@ -101,7 +101,7 @@ def _seems_library(version: AppVersion, path: str, others: list[Claim]) -> bool:
     real = os.path.realpath(path)
     if any(claim.path == real for claim in others):
         return True
-    inner = [claim.path for claim in others]
+    inner = [*(claim.path for claim in others), *mounts.known("1")]
     inner += [os.path.realpath(claim.path) for claim in ownership.claims_of(version)]
     names = _sample(Tree(real).without(inner))
     is_mostly_media = _is_mostly_media(names)
