@@ -407,7 +407,9 @@ class Household:
                 raise Violation(4, f"{self.problem_of(app)}, and `status` names no command: {hint}")
             self.counts["hints followed"] += 1
             self.publish(app)
-            self._execute(f"deploy {app} --allow=all" if match[1].startswith("deploy") else match[1])
+            error = self._execute(f"deploy {app} --allow=all" if match[1].startswith("deploy") else match[1]).error
+            if error and error.hint.endswith(f"first: rpiomega rm {app}"):
+                self._execute(f"rm {app}")
             self._settle()
         if problem := self.problem_of(app):
             raise Violation(4, f"{problem}, also after the commands that `status` names")

@@ -453,6 +453,21 @@ def test_what_an_app_has_overwritten_may_expire_although_a_cut_rollback_has_show
     assert not kept(home, "before-update")
 
 
+def test_an_outdated_checkout_does_not_undo_a_first_deployment_that_has_failed(home):
+    home.deploy("films", grants=("public",))
+    done(home.run("rm films --volumes"))
+    cut(home.deploy("films", cut=Cut("compose up")))
+    assert home.deploy_from_second_checkout("films").error.kind == "unseen_changes"
+
+
+def test_the_hints_lead_out_of_a_cut_move_and_a_cut_rm(home):
+    home.deploy("photos", {PHOTOS: "own"})
+    cut(home.run("move photos --to pi2", cut=Cut("call .*release.receive", "workstation")))
+    cut(home.run("rm photos", cut=Cut(4, "workstation")))
+    home.repair()
+    assert not home.problem_of("photos")
+
+
 def test_a_cut_rm_leaves_no_half_of_the_data_for_the_next_deployment(home):
     home.deploy("films")
     cut(home.run("rm films --volumes", cut=Cut(r"os.remove films\.00002\.row")))

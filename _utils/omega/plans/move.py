@@ -108,7 +108,8 @@ def prepare(cluster: Cluster, app: str, target: str, timeout: float) -> Plan:
         cluster.placement.app_node(app)  # raises
     records = cluster.read_app_records()
     if app not in records:
-        raise BadInput(f"the master has no record of {app}", "run `rpiomega deploy` in the project's folder")
+        hint = f"run `rpiomega deploy` in the project's folder; after an interrupted `rm`, first: rpiomega rm {app}"
+        raise BadInput(f"the master has no record of {app}", hint)
     if records[app].version.replicate:
         raise Refused("cannot_move", f"{app} is replicated, but no manager reports its copies", "rpiomega status")
     if {records[app].node, target} & set(cluster.site.remote) or not cluster.placement.node_id(target):

@@ -60,7 +60,8 @@ def require_seen(session: Session, name: str, own: Mapping[str, str], is_in_site
     if not all(map(stored_sources.is_safe, summary.files)):
         raise boundary.invalid(f"the source files of {name} have an invalid path")
     record = records.read(session, name).get(name)
-    if record and summary.files:
+    has_begun = not summary.digest and REMOVAL not in summary.files  # a first deployment that failed has no record
+    if summary.files and (record or has_begun):
         unseen = seen.unseen(session.site_file, own, summary.files, name)
     elif record:
         unseen = _older_than_deployment(session, name, record)
