@@ -468,6 +468,24 @@ def test_the_hints_lead_out_of_a_cut_move_and_a_cut_rm(home):
     assert not home.problem_of("photos")
 
 
+def test_kept_data_that_a_cut_has_half_deleted_is_not_offered(home):
+    home.deploy("films")
+    home.run("backup now pi1")
+    done(home.run("restore app films"))
+    cut(home.kept("rm", "films", -1, cut=Cut("os.rmdir volumes")))
+    assert not kept(home, "before-restore")
+
+
+def test_a_rollback_names_a_path_that_a_move_has_left_behind(home):
+    home.deploy("photos", {FILMS: "library"})
+    home.update("photos")
+    done(home.run("move photos --to pi2"))
+    home.deploy("photos", {PHOTOS: "own"})
+    done(home.run("move photos --to pi1"))
+    refusal = home.run("rollback photos 1 --with-data").error
+    assert FILMS in refusal.message and "rpiomega kept ls photos" in refusal.hint
+
+
 def test_a_cut_rm_leaves_no_half_of_the_data_for_the_next_deployment(home):
     home.deploy("films")
     cut(home.run("rm films --volumes", cut=Cut(r"os.remove films\.00002\.row")))

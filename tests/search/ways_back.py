@@ -45,8 +45,20 @@ class WaysBack:
             self._require_files_of_backup(command)
         if command.line.startswith("export"):
             self._check_export(command)
-        if self._has_data and is_well and command.error and not command.cut_at and command.error.kind not in DECLINED:
+        has_failed = command.error and not command.cut_at and command.error.kind not in DECLINED
+        if self._has_data and is_well and has_failed and not self._lacks_moved_path(command):
             raise Violation(7, f"`{command.line}` has failed, although `history` lists its data: {command.error}")
+
+    def _lacks_moved_path(self, command):
+        """Return whether a command was refused since a path is on the other node. It must not start empty."""
+        match = re.search(r"(/\S+) is missing", command.error.message)
+        if not match:
+            return False
+        exists = {}
+        for node, machine in self.world.nodes.items():
+            with machine.entered():
+                exists[node] = os.path.exists(match[1])
+        return not exists.pop(self.world.swarm.holder(command.app)) and any(exists.values())
 
     def _require_files_of_backup(self, command):
         app = command.app

@@ -209,11 +209,14 @@ def _find_data(cluster: Cluster, node: str, app: str, entry: HistoryEntry, entri
 def _require_runnable(cluster: Cluster, node: str, version: AppVersion) -> None:
     """A release creates the directories that are absent, so data that a move has left behind would become empty."""
     report = cluster.query(node, preflight.inspect, version.without_settings())
-    problems = [*report.problems, *(f"{path} is missing" for path in report.new_paths if path in version.data_paths())]
+    absent = [f"{path} is missing" for path in report.new_paths if path in version.data_paths()]
+    problems = [*report.problems, *absent]
     if version.data_paths() and not report.has_data:
         problems.append("the app's data is missing")
     if problems:
-        raise Refused("cannot_roll_back", f"that version cannot run on {node}: {'; '.join(problems)}")
+        hint = f"copy that path back from the app's former node, or see `rpiomega kept ls {version.name}`"
+        cause = f"that version cannot run on {node}: {'; '.join(problems)}"
+        raise Refused("cannot_roll_back", cause, hint if absent else "")
 
 
 def plan_rollback(facts: RollbackFacts, request: RollbackRequest) -> Plan:

@@ -44,8 +44,10 @@ def has_damaged_record(name: str) -> bool:
 
 
 def _is_listed(checkpoint: Checkpoint) -> bool:
-    if checkpoint.kind in (BACKUP, ASIDE):  # their disks may be absent
+    if checkpoint.kind == BACKUP:
         return bool(checkpoint.location)
+    if checkpoint.kind == ASIDE:  # another disk may be absent
+        return any(_is_on_other_disk(folder) or os.path.isdir(folder) for folder in checkpoint.folders.values())
     if checkpoint.kind == POOL and not os.path.ismount(layout.POOL):
         return bool(checkpoint.location)
     return os.path.isdir(checkpoint.location)
