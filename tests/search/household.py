@@ -164,7 +164,7 @@ class Household:
         self.world.nodes[WORKER].is_on = False
         self.world.restart_docker(WORKER)
         self.world.swarm.down.add(WORKER)
-        return self._execute(f"restore app {app} --node {MASTER} --allow=all")
+        return self._execute(f"restore app {app} --node {MASTER}")
 
     @step
     def rebuild(self, options="", cut=None):

@@ -15,7 +15,7 @@ from omega.apps.records import record_store
 from omega.core import files, layout
 from omega.core.errors import Failure
 from tests.search import owner
-from tests.search.home import MASTER, STORAGE, WORKER, volume_of, volume_of
+from tests.search.home import MASTER, STORAGE, WORKER, volume_of
 from tests.search.household import Cut, household
 from tests.search.mutations import MUTATIONS
 from tests.search.oracle import Violation
@@ -484,6 +484,13 @@ def test_a_rollback_names_a_path_that_a_move_has_left_behind(home):
     done(home.run("move photos --to pi1"))
     refusal = home.run("rollback photos 1 --with-data").error
     assert FILMS in refusal.message and "rpiomega kept ls photos" in refusal.hint
+
+
+def test_a_restore_on_another_node_asks_before_it_displaces_the_files_there(home):
+    home.deploy("films", {STORAGE: "own"}, node=WORKER)
+    home.add_files()
+    home.run("backup now pi2")
+    assert home.restore_elsewhere("films").error.kind == "former_data"
 
 
 def test_a_cut_rm_leaves_no_half_of_the_data_for_the_next_deployment(home):

@@ -19,6 +19,7 @@ from omega.apps.records.record_store import PUBLIC_PERMISSION, AppRecord, Deploy
 from omega.core import routes
 
 ROOT = "root"  # begins the effect of a permission that gives control of the node
+FORMER_DATA = "former-data"  # for --allow: the files that a node already has at the paths of an app
 ALL = "all"  # of --allow
 OF_OVERLAPS = ("shared:", "nested-mount:")
 SHARING_EFFECTS = {

@@ -10,6 +10,7 @@ import time
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 
+from omega.apps import ownership, permissions
 from omega.apps.node import control, kept, preflight, release
 from omega.apps.node.checkpoints import proposals, store
 from omega.apps.node.checkpoints.model import INCOMING, Proposal
@@ -18,6 +19,7 @@ from omega.apps.records import history
 from omega.apps.records.placement_history import AppBackup
 from omega.apps.records.record_store import AppRecord
 from omega.apps.trees import Tree
+from omega.apps.version import AppVersion
 from omega.core import units
 from omega.core.errors import BadInput, Failure, Refused
 from omega.plans import backups, gate
@@ -87,7 +89,7 @@ def prepare(cluster: Cluster, app: str, options: AppRestoreOptions) -> Plan:
         raise BadInput(f"the master has no record of {app}", "deploy it on any node, then restore it")
     if not isinstance(recorded, AppRecord):
         raise BadInput("this is a stack, not an app", "use `rpiomega restore volume`")
-    current = choose_node(cluster, recorded, options.node)
+    current = choose_node(cluster, recorded, options.node, options.allow)
     holder = cluster.placement.holder(app)
     if holder == current.node and recorded.home != current.home and not options.source:
         cause = f"the move of {app} from {recorded.node} is unfinished, so either node may have its newest backup"
@@ -149,13 +151,13 @@ def _read_images(cluster: Cluster, current: AppRecord, target: AppRecord) -> dic
         return {}
 
 
-def choose_node(cluster: Cluster, record: AppRecord, requested: str) -> AppRecord:
+def choose_node(cluster: Cluster, record: AppRecord, requested: str, allow: Collection[str] = ()) -> AppRecord:
     """
     Return the master's record for the node on which the app is restored.
 
     :param requested: a new node, for an app whose own is lost; or ""
     :raises BadInput: the requested node cannot take apps
-    :raises Refused: ``no_node``: the app's node is unavailable; ``cannot_move``
+    :raises Refused: ``no_node``: the app's node is unavailable; ``cannot_move``; ``former_data``
     """
     app = record.version.name
     placement = cluster.placement
@@ -169,10 +171,10 @@ def choose_node(cluster: Cluster, record: AppRecord, requested: str) -> AppRecor
     if not can_leave:
         cause = f"the cluster may have newer data of {app} than its backup"
         raise Refused("cannot_move", cause, f"rpiomega move {app} --to {requested}; or omit --node")
-    return _on_new_node(cluster, record, requested)
+    return _on_new_node(cluster, record, requested, allow)
 
 
-def _on_new_node(cluster: Cluster, record: AppRecord, node: str) -> AppRecord:
+def _on_new_node(cluster: Cluster, record: AppRecord, node: str, allow: Collection[str]) -> AppRecord:
     if {record.node, node} & set(cluster.site.remote) or not cluster.placement.node_id(node):
         raise BadInput("an app moves only between nodes at home that are in service", "see `rpiomega status`")
     version = record.version
@@ -181,9 +183,21 @@ def _on_new_node(cluster: Cluster, record: AppRecord, node: str) -> AppRecord:
     problems += [f"container {name} on {node} uses its paths, volumes or networks" for name in report.dependents]
     if problems:
         raise Refused("cannot_move", "; ".join(problems), "choose another node", version.name)
+    if not report.installed and not {permissions.FORMER_DATA, permissions.ALL}.intersection(allow):
+        _confirm_displacement(cluster, version, node, report)
     if record.permissions:
         cluster.say(f"its permissions on {node}:", *cluster.describe_permissions(record, node))
     return replace(record, node=node, version=replace(version, disks=report.disks))
+
+
+def _confirm_displacement(cluster: Cluster, version: AppVersion, node: str, report: preflight.NodeReport) -> None:
+    """A new node may have the app's own disk, or else other people's files at the same path."""
+    paths = [path for path in version.data_paths() if version.uses.get(path) != ownership.LIBRARY]
+    occupied = [path for path in paths if path in report.found and path not in report.shares]
+    if occupied:
+        statement = f"{node} has files in {', '.join(occupied)}, which the restore would set aside"
+        hint = f"if they are those of {version.name}, add {permissions.allow_options([permissions.FORMER_DATA])}"
+        cluster.execute(Plan([Question("former_data", statement, hint)], needs_confirmation=False))
 
 
 def plan_restore(facts: RestoreFacts, options: AppRestoreOptions) -> Plan:

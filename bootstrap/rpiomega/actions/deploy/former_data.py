@@ -14,8 +14,6 @@ from omega.plans.base import Plan, Question
 from omega.plans.cluster import Cluster
 from omega.plans.deploy import DeployFacts
 
-PERMISSION = "former-data"  # for --allow
-
 
 def confirm(cluster: Cluster, facts: DeployFacts, allow: Collection[str]) -> None:
     """Raise Refused (``former_data``) unless an app is the removed project itself, or the owner agrees."""
@@ -79,7 +77,7 @@ def _ask(
     allow: Collection[str],
 ) -> None:
     """`removed`: None if nobody knows what wrote the data."""
-    if {PERMISSION, permissions.ALL}.intersection(allow):
+    if {permissions.FORMER_DATA, permissions.ALL}.intersection(allow):
         return
     if removed and removed.source == record.source and _programs(removed) <= _programs(record):
         return
@@ -89,7 +87,7 @@ def _ask(
         statement += f"; that was {removed.source} with {images}"
     hint = (
         f"choose another name with --name, or delete that data with `rpiomega rm {name} --volumes`;"
-        f" to use it, add {permissions.allow_options([PERMISSION])}"
+        f" to use it, add {permissions.allow_options([permissions.FORMER_DATA])}"
     )
     cluster.execute(Plan([Question("former_data", statement, hint)], needs_confirmation=False))
 
