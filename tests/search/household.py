@@ -304,7 +304,9 @@ class Household:
         booting = [node for node in NODES if not world.nodes[node].is_on]
         world.boot()
         for node in booting:
-            if then == "no disk":
+            # Plain Compose would write below the absent disk's mount point, which is no fault of an import.
+            has_original = any(map(self._awaits_import, APPS)) and node == self.original.host
+            if then == "no disk" and not has_original:
                 world.nodes[node].connect(STORAGE, False)
             elif then == "backup":
                 self._execute(f"backup now {node}")
