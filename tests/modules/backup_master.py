@@ -31,9 +31,10 @@ root, cluster, node = (given.pop(name) for name in ("root", "cluster", "node"))
 dirs = settings.BackupDirs(*(f"{root}/{name}" for name in ("etc", "var", "run")))
 dirs.create()
 own = settings.BackupSettings(node=node, cluster=cluster, master=True)
-context = save.RunContext("1", own, dirs, restic.Repository(**given), Progress(dirs.progress))
+context = save.RunContext("1", own, dirs, Progress(dirs.progress))
 paths = tuple(path for path in groups.MASTER_PATHS if os.path.exists(path))
-print(json.dumps(save.save_group(context, groups.BackupGroup("salt", "hot", paths, exclude=groups.ALWAYS_EXCLUDED))))
+group = groups.BackupGroup("salt", "hot", paths, exclude=groups.ALWAYS_EXCLUDED)
+print(json.dumps(*save.save_group(context, group, [save.Target(restic.Repository(**given))]).values()))
 """
 SHIM = """
 import json, os, subprocess, sys

@@ -22,6 +22,11 @@ from omega.repository import restic
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 PASSWORD = "a password of the tests"
+HOLD = """
+import sys
+from omega.backup import quiesce
+quiesce.detect_writer = lambda *arguments: sys.stdin.read()
+"""
 
 
 class Node:
@@ -67,8 +72,8 @@ class Node:
         wanted = dataclasses.replace(self.settings, **changes)
         return backup_run.run(self.dirs, wanted, self.repository, only, synchronised=lambda: None)
 
-    def start_run(self, wrapper=()):
-        """Start a backup in a process of its own, which can be killed; return the Popen."""
+    def start_run(self, wrapper=(), stays_paused=False):
+        """Start a backup in a process of its own; return the Popen. `stays_paused`: until its stdin is closed."""
         self.write_settings()
         code = (
             "from omega.backup import run, settings; from omega.repository import restic; import dataclasses, sys\n"
@@ -78,9 +83,12 @@ class Node:
             "found = run.run(dirs, settings.load(dirs.settings), repository, synchronised=lambda: None)\n"
             "sys.exit(not found['ok'])\n"
         )
+        if stays_paused:
+            code = HOLD + code
         folders = [self.dirs.settings, self.dirs.state, self.dirs.run]
         command = [*wrapper, sys.executable, "-c", code, *folders, self.repository.program, self.repository.cache]
-        return subprocess.Popen(command, env={**os.environ, "PYTHONPATH": str(ROOT / "_utils")}, start_new_session=True)
+        environment = {**os.environ, "PYTHONPATH": str(ROOT / "_utils")}
+        return subprocess.Popen(command, stdin=subprocess.PIPE, env=environment, start_new_session=True)
 
     def release(self):
         return backup_run.release(self.dirs, self.settings)

@@ -113,7 +113,7 @@ def _restic_options():
     for option in ("host", "new-host", "parent", "target", "retry-lock", "overwrite", "mode", "from-repo"):
         parser.add_argument(f"--{option}")
     parser.add_argument("--from-password-file")
-    for option in ("no-lock", "no-scan", "sparse", "delete", "verify", "recursive", "dry-run"):
+    for option in ("no-lock", "no-scan", "sparse", "delete", "verify", "recursive", "dry-run", "force"):
         parser.add_argument(f"--{option}", action="store_true")
     parser.usage = "see _restic_options"
     return parser

@@ -4,7 +4,7 @@ import shutil
 from pathlib import Path
 from types import SimpleNamespace
 
-from omega.apps import naming
+from omega.apps import naming, shadow
 from omega.apps.node import journal, lease, local_names, logs, preflight, readiness, replicas, runtime
 from omega.apps.node.images import durable_pull, registry
 from omega.apps.node.runtime import App, AppError
@@ -53,6 +53,7 @@ class SimulatedNode:
         self.has_lease = True
         self.pool = replicas.PoolState()
         self.starts = []  # like `journal`, but no rollback changes it
+        self.paused = []  # the IDs of the containers that have been paused
         self.start_errors = []  # the next runs of `compose up` end with these
         for name in (
             "APP_DATA",
@@ -84,6 +85,7 @@ class SimulatedNode:
         monkeypatch.setattr(layout, "BACKUP_FOLDER", str(root / "backup-folder"))
         monkeypatch.setattr(layout, "BACKUP_SETTINGS", str(root / "backup.json"))
         monkeypatch.setattr("os.sync", lambda: None)
+        monkeypatch.setattr(shadow, "_LIBC", SimpleNamespace(syncfs=lambda descriptor: 0))
         monkeypatch.setattr(durable_pull, "_sync", lambda: None)
         monkeypatch.setattr("os.fsync", lambda descriptor: None)
         monkeypatch.setattr(runtime.local_api, "request", self._request)
@@ -136,6 +138,11 @@ class SimulatedNode:
         if method == "POST":
             if kind == "networks":
                 self._change_network(name, body)
+            elif kind == "containers" and name.endswith("pause"):
+                container, _, action = name.partition("/")
+                self.containers[container]["State"] = "paused" if action == "pause" else "running"
+                if action == "pause":
+                    self.paused.append(container)
             elif kind == "volumes":
                 (self.add_volume(body["Name"], body["Labels"]) / "rows").unlink()
                 return SimpleNamespace(status=201, data=self.volumes[body["Name"]])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import stat
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 
@@ -40,10 +41,11 @@ class Tree:
             if path in excluded:
                 continue
             with contextlib.suppress(FileNotFoundError, NotADirectoryError):
-                if is_directory(path):
-                    pending += [os.path.join(path, name) for name in os.listdir(path)]
+                status = os.lstat(path)
+                if stat.S_ISDIR(status.st_mode):
+                    pending += [f"{path.rstrip('/')}/{name}" for name in os.listdir(path)]
                 else:
-                    yield path, os.lstat(path)
+                    yield path, status
 
     def has_files(self) -> bool:
         """On its node: return whether the tree has anything but directories."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 import stat
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
@@ -12,7 +11,9 @@ from typing import TYPE_CHECKING, Any
 from omega.apps import naming
 from omega.apps.mounts import real_path
 from omega.apps.node import replicas, runtime
-from omega.apps.ownership import Claim, all_claims
+from omega.apps.node.checkpoints.libraries import has_database
+from omega.apps.ownership import LIBRARY, OWN, Claim, all_claims
+from omega.apps.trees import Tree
 from omega.apps.version import AppVersion
 from omega.core import dockerd, layout, read_only_backups, service_data
 from omega.core.errors import Failure
@@ -50,7 +51,6 @@ class Container:
     labels: dict[str, str] = field(default_factory=dict)
     volumes: tuple[str, ...] = ()  # names of its volumes and writable bind mounts
     exempt: dict[str, str] = field(default_factory=dict)  # {name: "disposable" or "shared"}; label rpiomega.data
-    serves_dns: bool = False  # pausing the container may prevent this node from resolving the object store
     read_only: tuple[str, ...] = ()  # the paths of its read-only bind mounts, without those of the system
 
 
@@ -79,6 +79,7 @@ class BackupFacts:
     engine_problem: str = ""  # why Docker could not be queried; "" if it was, or if it is not installed
     unreadable_apps: dict[str, Failure] = field(default_factory=dict)
     claims: tuple[Claim, ...] = ()  # of the installed apps, with real paths
+    libraries: tuple[str, ...] = ()  # the real paths of those libraries that have no database
     never_saved: tuple[str, ...] = ()  # real paths that are labelled as shared since the first release
     app_data: str = layout.APP_DATA  # its real path
     read_only: dict[str, bool | None] = field(default_factory=dict)  # {path: whether to save it; None: nobody said}
@@ -114,10 +115,6 @@ _VIRTUAL_FILE_SYSTEMS = (
     "fuse.portal",
     "fuse.lxcfs",
 )
-# Images of DNS servers. With host networking, the published ports do not reveal a DNS server.
-_DNS_IMAGES = re.compile(
-    r"(?:^|/)(?:pihole|pi-hole|adguardhome|unbound|dnsmasq|bind9|coredns|technitium\S*|blocky)(?:[:@]|$)"
-)
 
 
 def gather(
@@ -152,6 +149,7 @@ def gather(
         libraries = read_only_libraries(read_only, containers)
         binds = [*binds, *(path for path in libraries if not remote_reason(mounts.get(mount_point(path, mounts), "")))]
         volumes += _bind_mounts(containers, specs.values(), binds, mounts)
+    claims = real_claims(versions)
     to_probe = {*paths, *(volume_path(volume) for volume in volumes)}
     if root and manager:
         to_probe.add(os.path.join(root, "swarm"))
@@ -168,7 +166,8 @@ def gather(
         autolocked=bool(root and dockerd.autolocked(root)),
         engine_problem=engine_problem,
         unreadable_apps=runtime.unreadable_versions(),
-        claims=tuple(real_claims(versions)),
+        claims=tuple(claims),
+        libraries=_plain_libraries(claims, mounts),
         read_only=read_only,
         never_saved=_never_saved(versions),
         app_data=os.path.realpath(layout.APP_DATA),
@@ -198,6 +197,14 @@ def read_only_libraries(choices: Mapping[str, bool | None], containers: Iterable
     written = [name for item in containers for name in item.volumes if is_bind(name) and name not in item.exempt]
     saved = [path for path, is_saved in choices.items() if is_saved]
     return [path for path in saved if not any(service_data.within(path, other) for other in written)]
+
+
+def _plain_libraries(claims: list[Claim], mounts: dict[str, str]) -> tuple[str, ...]:
+    paths = {claim.path for claim in claims}
+    local = [path for path in sorted(paths) if not remote_reason(mounts.get(mount_point(path, mounts), ""))]
+    own = {claim.path for claim in claims if claim.use == OWN}
+    labelled = {claim.path for claim in claims if claim.use == LIBRARY} - own
+    return tuple(path for path in local if path in labelled and not has_database(Tree(path).without(paths)))
 
 
 def _never_saved(versions: Iterable[AppVersion]) -> tuple[str, ...]:
@@ -343,8 +350,6 @@ def _parse_container(item: dict[str, Any], services: dict[str, dict[str, str]]) 
         labels=labels,
         volumes=tuple(sorted(data)),
         exempt={name: kind for name, kind in data.items() if kind},
-        serves_dns=any(port.get("PrivatePort") == 53 for port in item.get("Ports") or [])
-        or bool(_DNS_IMAGES.search(image)),
         read_only=_read_only_paths(item),
     )
 

@@ -14,13 +14,14 @@ import os
 import signal
 import time
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import asdict, replace
+from dataclasses import asdict
 from typing import Any
 
 from omega.apps import naming
 from omega.apps.node.runtime import App
 from omega.backup import history, lock, plan_volumes, releases, run, save, state
 from omega.backup.groups import BackupGroup, BackupPlan
+from omega.backup.lock import Postponed
 from omega.backup.progress import Progress
 from omega.backup.settings import BackupDirs, BackupSettings
 from omega.core import clock, dockerd
@@ -31,10 +32,6 @@ from omega.repository.backup_requests import BackupRequest
 from omega.repository.errors import ResticError
 
 CHECK_INTERVAL = 0.5  # seconds between two checks whether to give way
-
-
-class _Postponed(BaseException):
-    """A first backup gives way. Like KeyboardInterrupt, this passes all handlers of errors."""
 
 
 def run_in_background(dirs: BackupDirs, settings: BackupSettings, repository: restic.Repository) -> dict[str, Any]:
@@ -59,7 +56,7 @@ def run_requested(
     backup_requests.remove_damaged(dirs.requests)
     reports = {}
     for request in backup_requests.read_all(dirs.requests):
-        with contextlib.suppress(_Postponed):
+        with contextlib.suppress(Postponed):
             report = _FirstBackup(dirs, settings, request, must_stop).run(repository)
             state.record_first_backup(dirs.state_file, request.name, report)
             if not report.get("unavailable"):
@@ -92,18 +89,6 @@ def _select(plan: BackupPlan, request: BackupRequest) -> BackupPlan:
     return plan_volumes.select(plan, [*request.volumes, *below])
 
 
-class _InterruptibleProgress(Progress):
-    """Calls `check` with each status line of restic."""
-
-    def __init__(self, path: str, check: Callable[[], None]) -> None:
-        super().__init__(path)
-        self._check = check
-
-    def event(self, status: dict[str, Any]) -> None:
-        self._check()
-        super().event(status)
-
-
 class _FirstBackup:
     """One attempt at one request."""
 
@@ -119,7 +104,7 @@ class _FirstBackup:
         self._errors: list[tuple[str, str]] = []  # (cause, hint)
 
     def run(self, repository: restic.Repository) -> dict[str, Any]:
-        """Return the report. It has the `groups` only if a target has received them all. Raise _Postponed."""
+        """Return the report. It has the `groups` only if a target has received them all. Raise Postponed."""
         self._give_way_if_needed()
         with self._recording_errors(), self._interruptible():
             self._save(repository)
@@ -140,12 +125,13 @@ class _FirstBackup:
             if reason := reason_to_wait(self._request, plan.groups, self._list_snapshots(repository)):
                 self._report["deferred"] = reason
                 return
-            progress = _InterruptibleProgress(self._dirs.progress, self._give_way_if_needed)
-            for target in restic.targets(repository):
-                target = run.with_key_hint(target, self._dirs)
-                context = save.RunContext(self._report["id"], self._settings, self._dirs, target, progress, client)
+            progress = Progress(self._dirs.progress, self._give_way_if_needed)
+            context = save.RunContext(self._report["id"], self._settings, self._dirs, progress, client)
+            targets = []
+            for own in restic.targets(repository):
                 with self._recording_errors():
-                    self._report["groups"] = self._save_to_target(context, plan)
+                    targets.append(run.prepare(context, own, clock.synchronised, run.CLOCK_TIMEOUT))
+            self._save_groups(context, plan, targets)
 
     def _list_snapshots(self, repository: restic.Repository) -> list[dict[str, Any]]:
         try:
@@ -154,22 +140,28 @@ class _FirstBackup:
             self._report["unavailable"] = error.transient  # as after a power cut, when the disk's node is still booting
             raise
 
-    def _save_to_target(self, context: save.RunContext, plan: BackupPlan) -> list[dict[str, Any]]:
-        """Save the groups, and return their entries. Raise Failure or OSError at the first that fails."""
-        context = replace(context, snapshots=run.prepare(context, clock.synchronised, run.CLOCK_TIMEOUT))
+    def _save_groups(self, context: save.RunContext, plan: BackupPlan, targets: list[save.Target]) -> None:
+        """Save the groups. A target gets no further one after a failure."""
         # A run counts as a backup of an app only if it has the app's folder, so an incomplete one never does.
         folder = naming.folder_of(self._request.name)
         groups = sorted(plan.groups, key=lambda group: any(volume.name == folder for volume in group.volumes))
-        entries = []
+        entries: dict[str, list[dict[str, Any]]] = {target.repository.target: [] for target in targets}
         with contextlib.closing(releases.ReleaseLocks(groups)) as locks:
             for group in groups:
+                remaining = [target for target in targets if target.repository.target in entries]
+                if not remaining:
+                    return
                 with locks.holding(group):
-                    entry = save.save_group(context, group)
-                if not entry["ok"]:
-                    raise Failure(entry["message"], subject=group.name)
-                state.record_snapshot(self._dirs.state_file, context.repository.target, group.name, entry["snapshot"])
-                entries.append(entry)
-        return entries
+                    outcomes = save.save_group(context, group, remaining)
+                for name, outcome in outcomes.items():
+                    if isinstance(outcome, dict) and outcome["ok"]:
+                        state.record_snapshot(self._dirs.state_file, name, group.name, outcome["snapshot"])
+                        entries[name].append(outcome)
+                        continue
+                    error = Failure(outcome["message"], subject=group.name) if isinstance(outcome, dict) else outcome
+                    self._errors.append(run.cause_and_hint(error))
+                    del entries[name]
+        self._report["groups"] = next(iter(entries.values()), [])
 
     @contextlib.contextmanager
     def _recording_errors(self) -> Iterator[None]:
@@ -181,14 +173,14 @@ class _FirstBackup:
     def _give_way_if_needed(self) -> None:
         if not self._is_giving_way and (self._must_stop() or App(self._request.name).is_locked()):
             self._is_giving_way = True  # only once, so that nothing interrupts the clean-up
-            raise _Postponed
+            raise Postponed
 
     @contextlib.contextmanager
     def _interruptible(self) -> Iterator[None]:
         """Give way at any point of the block, be it a scan of many files, a dump, or a wait for the network."""
 
         def on_timer(*_: object) -> None:
-            # An interrupted request to Docker could leave a container paused. Meanwhile, restic's progress checks.
+            # An interrupted request to Docker could leave a container paused.
             if not os.path.exists(self._dirs.pause_journal):
                 self._give_way_if_needed()
 

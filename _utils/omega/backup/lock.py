@@ -13,18 +13,23 @@ from omega.repository.errors import RestoreError
 LOCK_TIMEOUT = 60.0
 
 
+class Postponed(BaseException):
+    """A backup gives way. Like KeyboardInterrupt, this passes all handlers of errors."""
+
+
 @contextlib.contextmanager
-def run_lock(dirs: BackupDirs, timeout: float = LOCK_TIMEOUT) -> Iterator[None]:
+def run_lock(dirs: BackupDirs, timeout: float = LOCK_TIMEOUT, *, is_urgent: bool = True) -> Iterator[None]:
     """Hold the lock that allows only one backup, restore or drill at a time on this node.
 
     :param timeout: seconds to wait for the lock. The holder of `background_lock` always gets the time to give way
+    :param is_urgent: a running backup gives way too, as it does for a restore
     :raises RestoreError: busy
     """
     dirs.create()
     busy = RestoreError("busy", "another backup, restore or drill is running", "see `rpiomega backup status`")
     with open(dirs.lock, "a", encoding="utf-8") as handle:
-        with open(f"{dirs.lock}.wanted", "a", encoding="utf-8") as wanted:
-            fcntl.flock(wanted, fcntl.LOCK_SH)
+        with open(f"{dirs.lock}.{'needed' if is_urgent else 'wanted'}", "a", encoding="utf-8") as marker:
+            fcntl.flock(marker, fcntl.LOCK_SH)
             if files.locked(dirs.background_lock):
                 timeout = max(timeout, LOCK_TIMEOUT)
             elif files.locked(dirs.lock):
@@ -52,4 +57,9 @@ def background_lock(dirs: BackupDirs) -> Iterator[bool]:
 
 def is_wanted(dirs: BackupDirs) -> bool:
     """Return whether a process waits in `run_lock`."""
-    return files.locked(f"{dirs.lock}.wanted")
+    return files.locked(f"{dirs.lock}.wanted") or is_needed(dirs)
+
+
+def is_needed(dirs: BackupDirs) -> bool:
+    """Return whether a process waits in `run_lock`, and is urgent."""
+    return files.locked(f"{dirs.lock}.needed")

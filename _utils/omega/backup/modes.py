@@ -32,6 +32,8 @@ def mode_of(
         return DEFAULT_MODE, (warning,) if mode == "dump" else ()
     if inherited and mode != "no" and is_labelled_shared(volume, users):
         return "hot", warnings  # no pause stops the others who write there, and no dump contains it
+    if inherited and volume_path(volume) in facts.libraries and not any(LABEL in item.labels for item in users):
+        return "hot", warnings  # its files are written once; its group follows that of the database that names them
     if mode != "dump" or not inherited or not _has_other_folder(volume, users, facts, settings):
         return mode, warnings
     # The dumped container has several mounts, any of which may be the database.
@@ -113,10 +115,6 @@ def _requested_mode(
         requested = [(volume.labels[LABEL], f"volume {volume.name}")]
     else:
         requested = [(item.labels[LABEL], _label_source(item)) for item in users if LABEL in item.labels]
-    dns_server = next((item for item in users if item.serves_dns), None)
-    if dns_server and not requested:
-        reason = f"{_label_source(dns_server)} serves DNS, so it is backed up without a pause"
-        return "hot", (f"{reason} (set the label {LABEL}={DEFAULT_MODE} to pause it anyway)",)
     # A dict removes the duplicates that come from the tasks of one service.
     invalid = {request: None for request in requested if request[0] not in (*MODES, "no")}
     modes = [DEFAULT_MODE if request in invalid else request[0] for request in requested]

@@ -5,18 +5,26 @@ from __future__ import annotations
 import contextlib
 import json
 import time
+from collections.abc import Callable
 from typing import Any
 
 from omega.core import files, job
 
 WRITE_INTERVAL = 0.5  # seconds
+RATE_DELAY = 5.0  # seconds of a stage before its rate means anything
 
 
 class Progress:
-    """The file `progress.json` of one run. A run that `Node.call` started also reports to its caller."""
+    """
+    The file `progress.json` of one run. A run that `Node.call` started also reports to its caller.
 
-    def __init__(self, path: str) -> None:
+    :param check: is called while the run works or waits, never in a pause; may raise to end the run
+    """
+
+    def __init__(self, path: str, check: Callable[[], object] = lambda: None) -> None:
         self.path = path
+        self.check = check
+        self._began = time.monotonic()  # the present stage
         self.content: dict[str, Any] = {"what": "", "group": "", "percent": 0, "bytes_done": 0, "bytes_total": 0}
         self._written = 0.0
         self._reported: tuple[str, str, int] | None = None
@@ -24,10 +32,11 @@ class Progress:
     def at(self, what: str, group: str = "", total: int = 0) -> None:
         """Begin the next stage of the run.
 
-        :param what: clock, repository, plan, survey, dump, prepare, save, restore or drill
+        :param what: clock, repository, plan, survey, dump, prepare, copy, save, restore or drill
         :param total: bytes that the stage reads or restores; 0 if unknown
         """
-        self.content.update(what=what, group=group, percent=0, bytes_done=0, bytes_total=total)
+        self._began = time.monotonic()
+        self.content.update(what=what, group=group, percent=0, bytes_done=0, bytes_total=total, rate=0)
         self._write(force=True)
 
     def event(self, status: dict[str, Any]) -> None:
@@ -35,8 +44,16 @@ class Progress:
         done = int(status.get("bytes_done") or status.get("bytes_restored") or 0)
         total = max(int(self.content["bytes_total"]), int(status.get("total_bytes") or 0))
         share = min(100, 100 * done // total) if total else 0
-        self.content.update(percent=share, bytes_done=done, bytes_total=total)
+        seconds = time.monotonic() - self._began
+        rate = int(done / seconds) if seconds > RATE_DELAY else 0
+        self.content.update(percent=share, bytes_done=done, bytes_total=total, rate=rate)
+        self.check()
         self._write()
+
+    def advance(self, done: int) -> None:
+        """Record the bytes that a stage without restic has read. It may be called for each file."""
+        if time.monotonic() - self._written >= WRITE_INTERVAL:
+            self.event({"bytes_done": done})
 
     def _write(self, force: bool = False) -> None:
         what = self.content["what"]
@@ -44,7 +61,8 @@ class Progress:
         percent = self.content["percent"]
         if (what, group, percent) != self._reported:
             self._reported = what, group, percent
-            job.progress(what, group=ascii(group)[1:-1], percent=percent)  # a path may have bytes that are no text
+            amounts = {key: self.content.get(key, 0) for key in ("bytes_done", "bytes_total", "rate")}
+            job.progress(what, group=ascii(group)[1:-1], percent=percent, **amounts)  # a path may not be text
         now = time.monotonic()
         if force or now - self._written >= WRITE_INTERVAL:
             self._written = now

@@ -64,7 +64,7 @@ def paused(
             to_pause = [other for other in to_pause if other is not item]
             _write_journal(journal, run_id, to_pause)
         yield result
-        result.problem = _detect_writer(client, to_pause, volumes)
+        result.problem = detect_writer(client, to_pause, volumes)
     finally:
         errors = release(client, journal)[1]
         result.seconds = round(time.monotonic() - start, 2) if result.names else 0.0
@@ -213,7 +213,7 @@ def _unpause(client: DockerClient, container: str) -> bool:
             return False  # another process unpaused or stopped it
 
 
-def _detect_writer(client: DockerClient, containers: Sequence[Container], volumes: Collection[str]) -> str:
+def detect_writer(client: DockerClient, containers: Sequence[Container], volumes: Collection[str]) -> str:
     """Return a message if a container may have written during the pause (it was unpaused or is new), else ""."""
     for item in containers:
         state = _container_status(client, item.id)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
 from omega.apps import naming
 from omega.apps.mounts import overlap
@@ -23,7 +23,8 @@ RELEASE_TIMEOUT = 900  # seconds for the release of an app to end
 class ReleaseLocks:
     """The locks of a run that saves these groups in order. Each app's lasts from its first group to its last."""
 
-    def __init__(self, groups: Sequence[BackupGroup]) -> None:
+    def __init__(self, groups: Sequence[BackupGroup], check: Callable[[], object] = lambda: None) -> None:
+        self._check = check  # as in `Progress`
         self._pending = list(groups)
         self._held: dict[str, contextlib.ExitStack] = {}
         self._unsettled: set[str] = set()
@@ -39,6 +40,10 @@ class ReleaseLocks:
         finally:
             for app in self._held.keys() - apps_of(self._pending):
                 self._held.pop(app).close()
+
+    def is_wanted(self) -> bool:
+        """Return whether a release waits for one of the locks."""
+        return any(App(app).is_lock_wanted(BACKUP_LOCK) for app in self._held)
 
     def close(self) -> None:
         """Release all locks."""
@@ -56,6 +61,7 @@ class ReleaseLocks:
                 if journal.phase(app) in ("", journal.RESUMING, journal.LEAVING):
                     return True
                 lock.close()
+                self._check()
                 return False
 
             self._unsettled.add(app)

@@ -28,7 +28,7 @@ from omega.repository.errors import ResticError
 from omega.repository.restic import Repository
 from omega.repository.snapshots import is_transferred
 
-PRECOPY_MAX_AGE = 86400  # seconds after which a pre-copy snapshot is considered abandoned
+PRECOPY_MAX_AGE = 86400  # seconds after which no running backup needs a pre-copy
 
 
 def plan(
@@ -91,12 +91,15 @@ def groups(snapshots: Sequence[dict[str, Any]]) -> list[str]:
 
 
 def stale_precopies(snapshots: Sequence[dict[str, Any]], now: float) -> list[str]:
-    """Return the IDs of the pre-copy snapshots that interrupted backups left behind."""
-    return [
-        str(snapshot["id"])
-        for snapshot in snapshots
-        if PRECOPY_TAG in (snapshot.get("tags") or []) and catalog.time_of(snapshot) < now - PRECOPY_MAX_AGE
-    ]
+    """Return the IDs of the pre-copies that neither the next one nor a checkpoint may need as its parent."""
+    precopies = sorted((item for item in snapshots if PRECOPY_TAG in (item.get("tags") or [])), key=catalog.time_of)
+    newest = {tuple(item.get("paths") or ()): item["id"] for item in precopies}
+    stale = []
+    for snapshot in precopies:
+        is_needed = snapshot["id"] in newest.values() or EXPIRING_TAG in snapshot["tags"]
+        if catalog.time_of(snapshot) < now - PRECOPY_MAX_AGE - (LIFETIME if is_needed else 0):
+            stale.append(str(snapshot["id"]))
+    return stale
 
 
 def expired_groups(

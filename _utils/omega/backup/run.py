@@ -1,22 +1,23 @@
-"""Runs a backup of this node, target by target and group by group. A failure does not stop the others."""
+"""Runs a backup of this node, group by group, to all its targets. A failure does not stop the others."""
 
 from __future__ import annotations
 
 import contextlib
+import math
 import os
 import secrets
 import time
 import urllib.error
 import urllib.parse
 import urllib.request
-from collections.abc import Callable, Collection, Iterator
-from dataclasses import asdict, replace
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import asdict, dataclass, replace
 from typing import TYPE_CHECKING, Any
 
 from omega.backup import facts as node_facts
-from omega.backup import inventory, plan, quiesce, releases, repair, save, state
+from omega.backup import inventory, plan, plan_volumes, quiesce, releases, repair, save, scratch, state
 from omega.backup.groups import BackupGroup, BackupPlan
-from omega.backup.lock import run_lock
+from omega.backup.lock import Postponed, is_needed, run_lock
 from omega.backup.progress import Progress
 from omega.backup.settings import BackupDirs, BackupSettings
 from omega.core import clock, polling
@@ -26,6 +27,7 @@ from omega.docker import engine
 from omega.repository import backup_requests, catalog, restic
 from omega.repository.backup_targets import DISK
 from omega.repository.errors import ResticError, RestoreError
+from omega.repository.snapshots import is_transferred
 
 if TYPE_CHECKING:
     from docker import DockerClient
@@ -34,10 +36,12 @@ CLOCK_TIMEOUT = 180  # seconds to wait for time synchronization; without a netwo
 # After one of these errors, the remaining groups would fail too.
 _FATAL_KINDS = frozenset(
     {"unreachable", "denied", "wrong_password", "no_repository", "capped", "clock", "missing", "busy", "no_space"}
-)
+) | {save.SLOW}
 # The faults of a target, which the other nodes meet too.
 _TARGET_FAULTS = frozenset({"unreachable", "busy", "no_space", "no_repository"})
-_RECHECK_TIMEOUT = 60  # seconds for the store to respond after a group's containers were unpaused
+GRACE_TIME = 10.0  # seconds for which a restore or a release waits, so that a short backup need not begin again
+FAR_TARGET_TIME = 1800.0  # seconds of uploads to the bucket, after which it gets a run of its own, after the disk's
+MAX_UPLOAD_TIME = 86400.0  # seconds of that run, after which the disk is due again
 _QUERY_TIMEOUT = 1800  # seconds to read the repository's size or keys
 _DUMP_IDLE_TIMEOUT = 3600  # seconds that a dump command may stay silent
 
@@ -53,7 +57,8 @@ def run(
 ) -> dict[str, Any]:
     """Back up this node to each target. Return the report, which is also stored as `last` in state.json.
 
-    The master also repairs the repositories of all nodes on the disk.
+    It gives way to a restore or a release, and then begins again. The master also repairs the repositories of all
+    nodes on the disk.
 
     :param only: names of the groups to save; empty for all
     :param consul_snapshot: writes a Consul snapshot into the given directory
@@ -61,36 +66,192 @@ def run(
     :param clock_timeout: seconds to wait for the clock
     :raises RestoreError: busy: a backup, restore or drill is already running; state.json is not changed
     """
-    with run_lock(dirs, 0):
+    options = _RunOptions(only, consul_snapshot, synchronised, clock_timeout)
+    with run_lock(dirs, 0, is_urgent=False):
         state.record_interruption(dirs.state_file)
-        run_id = new_id()
-        requests = backup_requests.read_all(dirs.requests)  # before the plan, which may lack the data of a later one
-        targets = restic.targets(repository)
-        repairable = repair.repairable(dirs, repository)
-        state.record_start(dirs.state_file, run_id, {item.target: item.url for item in targets})
         _ping(settings, "/start")
-        reports = {item.target: new_report(run_id) for item in targets}
-        try:
-            if settings.node in repairable:
-                repair.attempt(repairable.pop(settings.node))
-            for item in targets:
-                context = save.RunContext(run_id, settings, dirs, with_key_hint(item, dirs), Progress(dirs.progress))
-                with _recorded(context, reports[item.target], all_groups=not only):
-                    _save_groups(context, reports[item.target], only, consul_snapshot, synchronised, clock_timeout)
-        finally:
-            report = _combine(reports)
-            state.record_result(dirs.state_file, report, all_groups=not only)
-        if report["ok"] and not only:
+        with contextlib.suppress(Postponed):
+            return _Run(dirs, settings, repository, options).run()
+    while True:  # what restic has uploaded stays
+        polling.until(lambda: not is_needed(dirs), math.inf, "a restore")
+        with run_lock(dirs, math.inf, is_urgent=False), contextlib.suppress(Postponed):
+            return _Run(dirs, settings, repository, options).run()
+
+
+@dataclass(frozen=True)
+class _RunOptions:
+    """The arguments of `run`."""
+
+    only: Collection[str]
+    consul_snapshot: Callable[[str], Any] | None
+    synchronised: Callable[[], bool | None]
+    clock_timeout: float
+
+
+class _Run:
+    """One attempt at a backup. The caller holds the run lock."""
+
+    def __init__(
+        self, dirs: BackupDirs, settings: BackupSettings, repository: restic.Repository, options: _RunOptions
+    ) -> None:
+        self._dirs = dirs
+        self._settings = settings
+        self._repository = repository
+        self._options = options
+        self._reports: dict[str, dict[str, Any]] = {}  # by target
+        self._slow: set[str] = set()  # the targets that have used up their `Target.time_left`
+        self._locks = releases.ReleaseLocks([])
+        self._rival_since: float | None = None
+        self._deadline = math.inf
+
+    def run(self) -> dict[str, Any]:
+        """Return the report. Raise Postponed, without recording a result."""
+        dirs = self._dirs
+        targets = restic.targets(self._repository)
+        repairable = repair.repairable(dirs, self._repository)
+        requests = backup_requests.read_all(dirs.requests)  # before the plan, which may lack the data of a later one
+        run_id = new_id()
+        state.record_start(dirs.state_file, run_id, {item.target: item.url for item in targets})
+        if self._settings.node in repairable:
+            repair.attempt(repairable.pop(self._settings.node))
+        self._save_to(targets, run_id)
+        if slow := [item for item in targets if item.target in self._slow]:
+            self._slow.clear()
+            self._deadline = time.monotonic() + MAX_UPLOAD_TIME
+            self._save_to(slow, new_id())
+        report = self._record_result()
+        if report["ok"] and not self._options.only:
             for request in requests:
                 backup_requests.remove(dirs.requests, request)
-        _ping(settings, "" if report["ok"] else "/fail")
+        _ping(self._settings, "" if report["ok"] else "/fail")
         for item in reversed(targets):  # the node's `stored` is that of the nearest
-            if any(group["ok"] for group in reports[item.target]["groups"]):
-                _record_repository_facts(dirs, settings, with_key_hint(item, dirs))
-        if repairable and not reports[DISK].get("unavailable"):
+            if any(group["ok"] for group in self._reports[item.target]["groups"]):
+                _record_repository_facts(dirs, self._settings, with_key_hint(item, dirs))
+        if repairable and not self._reports[DISK].get("unavailable"):
             for other in repairable.values():  # last, so that no other node can delay the master's backup
                 repair.attempt(other)
         return report
+
+    def _record_result(self) -> dict[str, Any]:
+        report = _combine(self._reports)
+        state.record_result(self._dirs.state_file, report, all_groups=not self._options.only)
+        return report
+
+    def _save_to(self, repositories: list[restic.Repository], run_id: str) -> None:
+        """Save all groups to some targets, and record the result of each that was not too slow."""
+        reports = {item.target: new_report(run_id) for item in repositories}
+        self._reports |= reports
+        progress = Progress(self._dirs.progress, self._give_way_if_needed)
+        context = save.RunContext(run_id, self._settings, self._dirs, progress, None, self._options.consul_snapshot)
+        try:
+            if targets := self._prepare_all(context, repositories):
+                self._save_plan(context, targets)
+        except (Failure, OSError) as error:
+            for report in reports.values():
+                if not report["message"]:
+                    _note_failure(report, error)
+        except Postponed:
+            raise
+        except BaseException as error:  # a signal or a bug: a partial run must not count as a success
+            for report in reports.values():
+                report["message"] = f"interrupted by {type(error).__name__}"
+                report["hint"] = "see `journalctl -u rpiomega-backup`; the next backup starts over"
+            self._record_targets(reports)
+            self._record_result()
+            raise
+        self._record_targets({name: report for name, report in reports.items() if name not in self._slow})
+
+    def _record_targets(self, reports: dict[str, dict[str, Any]]) -> None:
+        for name, report in reports.items():
+            _complete(report)
+            state.record_target_result(self._dirs.state_file, name, report, all_groups=not self._options.only)
+
+    def _prepare_all(self, context: save.RunContext, repositories: list[restic.Repository]) -> list[save.Target]:
+        targets = []
+        for repository in repositories:
+            try:
+                targets.append(prepare(context, repository, self._options.synchronised, self._options.clock_timeout))
+            except (Failure, OSError) as error:
+                _note_failure(self._reports[repository.target], error)
+        for target in targets[1:]:
+            target.time_left = FAR_TARGET_TIME
+        return targets
+
+    def _save_plan(self, context: save.RunContext, targets: list[save.Target]) -> None:
+        only = self._options.only
+        reports = [self._reports[target.repository.target] for target in targets]
+        context.progress.at("plan")
+        backup_plan, context.client = current_plan(self._dirs, self._settings)
+        with contextlib.closing(context.client) if context.client else contextlib.nullcontext():
+            state.update(self._dirs.state_file, binds=backup_plan.binds)
+            names = [item.name for item in backup_plan.groups] + [item.name for item in backup_plan.failed]
+            if unknown := set(only) - set(names):
+                cause = f"no such group: {', '.join(sorted(unknown))}"
+                raise ResticError("bad_request", cause, "see `salt-call backup.plan`")
+            failed = [item for item in backup_plan.failed if not only or item.name in only]
+            for report in reports:
+                report["skipped"] = [asdict(item) for item in backup_plan.skipped]
+                report["groups"] += [_failed_entry(item.name, item.mode, item.message, item.hint) for item in failed]
+            self._save_groups(context, [item for item in backup_plan.groups if not only or item.name in only], targets)
+        for report in reports:
+            if not report["groups"]:
+                report["message"] = "nothing to back up"
+                report["hint"] = "see `salt-call backup.plan`"
+
+    def _save_groups(self, context: save.RunContext, groups: list[BackupGroup], targets: list[save.Target]) -> None:
+        fatal: dict[str, ResticError] = {}  # by target
+        self._locks = releases.ReleaseLocks(groups, self._give_way_if_needed)
+        with contextlib.closing(self._locks):
+            for item in groups:
+                for name, error in fatal.items():
+                    entry = _failed_entry(item.name, item.mode, f"not attempted: {error.message}", error.hint)
+                    self._reports[name]["groups"].append(entry)
+                remaining = [target for target in targets if target.repository.target not in fatal]
+                for name, outcome in self._save_group(context, item, remaining).items():
+                    report = self._reports[name]
+                    report["groups"].append(outcome if isinstance(outcome, dict) else _error_entry(item, outcome))
+                    if isinstance(outcome, ResticError) and outcome.kind in _FATAL_KINDS:
+                        fatal[name] = outcome
+                        report["unavailable"] = outcome.kind in _TARGET_FAULTS
+        self._slow |= {name for name, error in fatal.items() if error.kind == save.SLOW}
+
+    def _save_group(
+        self, context: save.RunContext, item: BackupGroup, targets: list[save.Target]
+    ) -> Mapping[str, dict[str, Any] | Exception]:
+        """Return `save.Outcomes`; none for the data of an app that was removed meanwhile."""
+        if not targets:
+            return {}
+        outcomes: Mapping[str, dict[str, Any] | Exception]
+        try:
+            with self._locks.holding(item):
+                outcomes = save.save_group(context, item, targets)
+        except (Failure, OSError) as error:
+            outcomes = {target.repository.target: error for target in targets}
+        has_failed = any(isinstance(outcome, Exception) for outcome in outcomes.values())
+        return {} if has_failed and self._was_removed(item) else outcomes
+
+    def _was_removed(self, item: BackupGroup) -> bool:
+        if not item.volumes:
+            return False
+        try:
+            fresh, client = current_plan(self._dirs, self._settings)
+        except Failure:
+            return False
+        if client is None:
+            return False
+        client.close()
+        remaining = plan_volumes.select(fresh, [volume.name for volume in item.volumes])
+        return not remaining.groups and not remaining.failed
+
+    def _give_way_if_needed(self) -> None:
+        """Raise Postponed once a restore or a release has waited for some time, or the nearer target is due again."""
+        now = time.monotonic()
+        if not is_needed(self._dirs) and not self._locks.is_wanted():
+            self._rival_since = None
+        elif self._rival_since is None:
+            self._rival_since = now
+        if now > self._deadline or (self._rival_since is not None and now - self._rival_since >= GRACE_TIME):
+            raise Postponed
 
 
 def with_key_hint(repository: restic.Repository, dirs: BackupDirs) -> restic.Repository:
@@ -109,26 +270,20 @@ def new_report(run_id: str) -> dict[str, Any]:
     return {"id": run_id, "started": started, "ok": False, "message": "", "hint": "", "groups": [], "skipped": []}
 
 
-@contextlib.contextmanager
-def _recorded(context: save.RunContext, report: dict[str, Any], all_groups: bool) -> Iterator[None]:
-    """Complete and record the report of one target after the block. A failure does not stop the next target."""
-    try:
-        yield
-    except (Failure, OSError) as error:
-        report["message"], report["hint"] = cause_and_hint(error)
-        report["unavailable"] = isinstance(error, ResticError) and error.kind in _TARGET_FAULTS
-    except BaseException as error:  # a signal or a bug: a partial run must not count as a success
-        report["message"] = f"interrupted by {type(error).__name__}"
-        report["hint"] = "see `journalctl -u rpiomega-backup`; the next backup starts over"
-        raise
-    finally:
-        report["ended"] = int(time.time())
-        failed = [item for item in report["groups"] if not item["ok"]]
-        if failed and not report["message"]:
-            report["message"] = "; ".join(f"{item['name']}: {item['message']}" for item in failed)
-            report["hint"] = steps((item.get("hint", "") for item in failed), "rpiomega backup status")
-        report["ok"] = not report["message"] and bool(report["groups"])
-        state.record_target_result(context.dirs.state_file, context.repository.target, report, all_groups)
+def _note_failure(report: dict[str, Any], error: Exception) -> None:
+    report["message"], report["hint"] = cause_and_hint(error)
+    report["unavailable"] = isinstance(error, ResticError) and error.kind in _TARGET_FAULTS
+
+
+def _complete(report: dict[str, Any]) -> None:
+    """Add the result to the report of one target."""
+    report["ended"] = int(time.time())
+    report.setdefault("unavailable", False)
+    failed = [item for item in report["groups"] if not item["ok"]]
+    if failed and not report["message"]:
+        report["message"] = "; ".join(f"{item['name']}: {item['message']}" for item in failed)
+        report["hint"] = steps((item.get("hint", "") for item in failed), "rpiomega backup status")
+    report["ok"] = not report["message"] and bool(report["groups"])
 
 
 def _combine(reports: dict[str, dict[str, Any]]) -> dict[str, Any]:
@@ -154,7 +309,7 @@ def release(dirs: BackupDirs, settings: BackupSettings) -> dict[str, Any]:
     :raises omega.docker.engine.EngineError: containers are paused and Docker does not respond
     """
     try:
-        with run_lock(dirs, 0):
+        with run_lock(dirs, 0, is_urgent=False):
             return _clean_up(dirs, settings)
     except RestoreError:
         abandoned = quiesce.is_orphaned(dirs.pause_journal)
@@ -179,6 +334,7 @@ def _unpause(dirs: BackupDirs, settings: BackupSettings) -> tuple[list[str], lis
 def _clean_up(dirs: BackupDirs, settings: BackupSettings) -> dict[str, Any]:
     names, problems = _unpause(dirs, settings)
     discard_tree(os.path.join(dirs.state, "dumps"))
+    scratch.discard(dirs)
     return {"unpaused": names, "problems": problems, "interrupted": state.record_interruption(dirs.state_file)}
 
 
@@ -193,73 +349,27 @@ def current_plan(dirs: BackupDirs, settings: BackupSettings) -> tuple[BackupPlan
 
 
 def prepare(
-    context: save.RunContext, synchronised: Callable[[], bool | None], clock_timeout: float
-) -> tuple[dict[str, Any], ...]:
-    """Get ready to write to a run's target, and return its snapshots. The arguments are those of `run`."""
+    context: save.RunContext,
+    repository: restic.Repository,
+    synchronised: Callable[[], bool | None],
+    clock_timeout: float,
+) -> save.Target:
+    """Get ready to write to one of `restic.targets`. The other arguments are those of `run`."""
     dirs = context.dirs
-    settings = context.settings
-    _unpause(dirs, settings)
+    repository = with_key_hint(repository, dirs)
+    _unpause(dirs, context.settings)
+    scratch.discard(dirs)
     context.progress.at("clock")
     _wait_for_clock(synchronised, clock_timeout)
     state.record_first_run(dirs.state_file, time.time())
     context.progress.at("repository")
-    restic.require_recent(context.repository.program)
-    restic.unlock(context.repository)
-    snapshots = tuple(restic.snapshots(context.repository, [catalog.TAG]))
-    inventory.record(dirs, settings, context.repository, snapshots, time.time())
-    return snapshots
-
-
-def _save_groups(
-    context: save.RunContext,
-    report: dict[str, Any],
-    only: Collection[str],
-    consul_snapshot: Callable[[str], Any] | None,
-    synchronised: Callable[[], bool | None],
-    clock_timeout: float,
-) -> None:
-    dirs = context.dirs
-    settings = context.settings
-    snapshots = prepare(context, synchronised, clock_timeout)
-    context.progress.at("plan")
-    backup_plan, client = current_plan(dirs, settings)
-    groups = [item for item in backup_plan.groups if not only or item.name in only]
-    locks = releases.ReleaseLocks(groups)
-    try:
-        context = replace(context, client=client, snapshots=snapshots, consul_snapshot=consul_snapshot)
-        report["skipped"] = [asdict(item) for item in backup_plan.skipped]
-        state.update(dirs.state_file, binds=backup_plan.binds)
-        names = [item.name for item in backup_plan.groups] + [item.name for item in backup_plan.failed]
-        unknown = set(only) - set(names)
-        if unknown:
-            raise ResticError(
-                "bad_request", f"no such group: {', '.join(sorted(unknown))}", "see `salt-call backup.plan`"
-            )
-        for failure in backup_plan.failed:
-            if not only or failure.name in only:
-                report["groups"].append(_failed_entry(failure.name, failure.mode, failure.message, failure.hint))
-        fatal: ResticError | None = None
-        for item in groups:
-            if fatal:
-                report["groups"].append(
-                    _failed_entry(item.name, item.mode, f"not attempted: {fatal.message}", fatal.hint)
-                )
-                continue
-            try:
-                with locks.holding(item):
-                    report["groups"].append(save.save_group(context, item))
-            except (Failure, OSError) as error:
-                report["groups"].append(_error_entry(item, error))
-                if isinstance(error, ResticError) and error.kind in _FATAL_KINDS:
-                    fatal = None if _reachable_after_unpause(context, item, error) else error
-        report["unavailable"] = fatal is not None and fatal.kind in _TARGET_FAULTS
-    finally:
-        locks.close()
-        if client is not None:
-            client.close()
-    if not report["groups"]:
-        report["message"] = "nothing to back up"
-        report["hint"] = "see `salt-call backup.plan`"
+    restic.require_recent(repository.program)
+    restic.unlock(repository)
+    snapshots = [snapshot for snapshot in restic.snapshots(repository) if not is_transferred(snapshot)]
+    own = [snapshot for snapshot in snapshots if catalog.TAG in (snapshot.get("tags") or ())]
+    inventory.record(dirs, context.settings, repository, own, time.time())
+    precopies = [snapshot for snapshot in snapshots if catalog.PRECOPY_TAG in (snapshot.get("tags") or ())]
+    return save.Target(repository, sorted([*own, *precopies], key=catalog.time_of))
 
 
 def _record_repository_facts(dirs: BackupDirs, settings: BackupSettings, repository: restic.Repository) -> None:
@@ -277,17 +387,6 @@ def _record_repository_facts(dirs: BackupDirs, settings: BackupSettings, reposit
             for key in restic.run(repository, ["key", "list", "--no-lock"], timeout=_QUERY_TIMEOUT):
                 if key.get("current"):
                     state.update_target(dirs.state_file, repository.target, key=key["id"])
-
-
-def _reachable_after_unpause(context: save.RunContext, item: BackupGroup, error: ResticError) -> bool:
-    """Return whether the store was unreachable only during the pause, as when a paused container serves DNS."""
-    if error.kind != "unreachable" or item.mode != "pause" or not item.containers:
-        return False
-    try:
-        restic.run(context.repository, ["cat", "config", "--no-lock"], timeout=_RECHECK_TIMEOUT)
-    except ResticError:
-        return False
-    return True
 
 
 def _error_entry(item: BackupGroup, error: Exception) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""Backs up one group: scans its files, quiesces the writers and takes the snapshot. `run` reports any errors."""
+"""Backs up one group to all targets. Its writers are paused once, and only for the last pass of a shadow copy."""
 
 from __future__ import annotations
 
@@ -6,13 +6,14 @@ import contextlib
 import errno
 import os
 import time
-from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from omega.apps import naming
+from omega.apps import naming, shadow_upload
 from omega.apps.node import lease, replicas
-from omega.backup import container_config, dump, quiesce, raft
+from omega.apps.shadow import Base, ShadowCopy, ShadowError
+from omega.backup import container_config, dump, quiesce, raft, scratch
 from omega.backup.facts import Volume, paths_below, unsupported_reason, volume_path
 from omega.backup.groups import BackupGroup
 from omega.backup.progress import Progress
@@ -21,17 +22,13 @@ from omega.core import files, layout, mounts, process
 from omega.core.service_data import within
 from omega.repository import catalog, confinement, manifest, restic
 from omega.repository.backup_targets import BUCKET
-from omega.repository.catalog import PRECOPY_TAG
 from omega.repository.errors import ResticError
 
 if TYPE_CHECKING:
     from docker import DockerClient
 
-# If more bytes than this have changed, they are uploaded before the pause (a pre-copy) to keep the pause short.
-PRECOPY_THRESHOLD = 8 * 1024 * 1024
-PAUSE_TIMEOUT = 600  # maximum seconds that containers stay paused
-LOCK_ATTEMPTS = 3
 SNAPSHOT_TIMEOUT = 600  # seconds for btrfs
+SLOW = "slow"  # the kind of the error with which a target leaves a run: see `Target.time_left`
 
 
 @dataclass
@@ -41,28 +38,249 @@ class RunContext:
     run: str
     settings: BackupSettings
     dirs: BackupDirs
-    repository: restic.Repository
     progress: Progress
     client: DockerClient | None = None  # None without Docker
     consul_snapshot: Callable[[str], Any] | None = None  # writes a Consul snapshot into a directory
-    snapshots: tuple[dict[str, Any], ...] = ()  # existing snapshots, oldest first
 
 
-def save_group(context: RunContext, item: BackupGroup) -> dict[str, Any]:
-    """Back up one group and return its report entry. The caller holds its `releases.ReleaseLocks`.
-
-    :raises ResticError, omega.docker.engine.EngineError, OSError: the group was not saved
+@dataclass
+class Target:
     """
+    A repository of a run.
+
+    :param snapshots: those that it has, with the pre-copies, oldest first
+    :param time_left: the seconds of uploads for which it may still delay the other targets
+    """
+
+    repository: restic.Repository
+    snapshots: Sequence[dict[str, Any]] = ()
+    time_left: float = float("inf")
+
+
+Outcomes = dict[str, "dict[str, Any] | ResticError"]  # {name of a target: the group's report entry, or the error}
+
+
+def save_group(context: RunContext, item: BackupGroup, targets: Sequence[Target]) -> Outcomes:
+    """Back up one group. The caller holds its `releases.ReleaseLocks`.
+
+    :raises Failure, OSError: the group could not be read
+    """
+    backup = _GroupBackup(context, item, list(targets))
     if item.name == "consul":
         with _consul_snapshot(context) as folder:
-            return _save_files(context, item, (folder,))
-    if item.mode == "dump":
-        return _save_dump(context, item)
-    if app := replicated_app(item):
-        with _snapshot_of(app, os.path.realpath(naming.folder_of(app))):  # without a client, no container is paused
-            return _save_files(replace(context, client=None), item, item.paths)
-    with _sources_stay(item):
-        return _save_files(context, item, item.paths)
+            backup.save_live((folder,))
+    elif item.mode == "dump":
+        backup.save_dump()
+    elif app := replicated_app(item):
+        with _snapshot_of(app, os.path.realpath(naming.folder_of(app))):
+            backup.save_live(item.paths)
+    else:
+        with _sources_stay(item):
+            if item.mode == "hot" or context.client is None:
+                backup.save_live(item.paths)
+            elif paused_containers(item):
+                backup.save_shadow_copy()
+            else:
+                backup.save_stopped()
+    return backup.outcomes
+
+
+@dataclass
+class _GroupBackup:
+    """The backup of one group. A target that fails leaves `targets`, and the others go on."""
+
+    context: RunContext
+    item: BackupGroup
+    targets: list[Target]
+    outcomes: Outcomes = field(default_factory=dict)
+    _bases: dict[str, Base] = field(default_factory=dict)  # by the name of their target
+    _precopied: dict[str, int] = field(default_factory=dict)  # bytes
+    _pauses: list[quiesce.PauseResult] = field(default_factory=list)
+
+    def save_live(self, paths: tuple[str, ...]) -> None:
+        """Save files as they are while restic reads them."""
+        item = self.item
+        self.context.progress.at("survey", item.name)
+        extra = {"swarm": raft.prepare(self.context.client)} if item.name == "swarm" else None
+        scan = manifest.scan(paths, item.exclude)
+        if item.volumes:
+            shadow_upload.prepare_reread(paths, item.exclude, [self._latest(target) for target in self.targets])
+        _write_manifest(self.context, item, manifest.without_mapped_files(scan["sample"]), scan["counts"], extra)
+        self._upload_live(paths, scan["counts"]["bytes"], _exclude_problem(self.context, item, paths, scan["counts"]))
+
+    def save_stopped(self) -> None:
+        """Save the files of containers that do not run. One that starts meanwhile fails the backup."""
+        self.save_live(self.item.paths)
+        if problem := quiesce.detect_writer(self.context.client, (), self._volume_names()):
+            for outcome in self.outcomes.values():
+                if isinstance(outcome, dict):
+                    outcome.update(ok=False, message=problem)
+
+    def save_dump(self) -> None:
+        """Save the output of a dump command."""
+        context = self.context
+        item = self.item
+        folder = os.path.join(context.dirs.state, "dumps", item.name)
+        context.progress.at("dump", item.name)
+        try:
+            # Use a stable path, so that restic compares the dump with the previous one.
+            written = dump.write(context.client, item.containers[0], item.dump, os.path.join(folder, "dump"))
+            counts = {"files": 1, "bytes": written["size"]}
+            status = os.lstat(written["path"])
+            sample = [{**{key: written[key] for key in ("path", "size", "sha256")}, "mtime": status.st_mtime_ns}]
+            container = container_config.describe(context.client, item.containers[0].id)
+            _write_manifest(context, item, sample, counts, {"dump": written, "container": container})
+            self._upload_live((written["path"],), written["size"])
+        finally:
+            files.discard_tree(folder)
+            files.remove(manifest.path(context.dirs.run, item.name))  # contains the container's secrets
+
+    def save_shadow_copy(self) -> None:
+        """Save the files of running containers at one instant."""
+        context = self.context
+        item = self.item
+        context.progress.at("survey", item.name)
+        scan = manifest.scan(item.paths, item.exclude)
+        counts = scan["counts"]
+        if not shadow_upload.is_small(counts["files"], counts["bytes"]):
+            self._precopy(counts["bytes"])
+        if not self.targets:
+            return
+        with scratch.places(context.dirs, context.client, item.paths) as places:
+            copy = self._take_copy(places)
+            _write_manifest(context, item, _sample_of(copy, scan["sample"]), counts)
+            with shadow_upload.in_place(places):
+                self._for_each_target(
+                    "save", counts["bytes"], lambda target, on_status: self._upload_copy(target, copy, on_status)
+                )
+
+    def _precopy(self, total: int) -> None:
+        paths = self.item.paths
+        patterns = self.item.exclude
+        parents = {item.repository.target: shadow_upload.live_parent(item.snapshots, paths) for item in self.targets}
+        flushed = shadow_upload.prepare_reread(paths, patterns, list(parents.values()))
+
+        def upload(target: Target, on_status: shadow_upload.OnStatus) -> None:
+            name = target.repository.target
+            self._bases[name], summary = shadow_upload.precopy(
+                target.repository, paths, patterns, parents[name], self._options(target), on_status, flushed
+            )
+            self._precopied[name] = _bytes_added(summary)
+
+        self._for_each_target("prepare", total, upload)
+
+    def _take_copy(self, places: dict[str, str]) -> ShadowCopy:
+        progress = self.context.progress
+        progress.at("copy", self.item.name)
+        is_excluded = manifest.exclude_matcher(self.item.exclude)
+        copy = ShadowCopy(places, is_excluded, list(self._bases.values()), progress.advance)
+        try:
+            copy.catch_up()
+            copy.complete(self._paused)
+        except ShadowError as error:
+            error.hint += "; for a large database, see `rpiomega help backup-databases`"
+            raise
+        if problem := self._pauses[-1].problem:
+            raise ResticError("failed", problem)
+        return copy
+
+    @contextlib.contextmanager
+    def _paused(self) -> Iterator[None]:
+        context = self.context
+        journal = context.dirs.pause_journal
+        pause = quiesce.paused(context.client, self.item.containers, journal, context.run, self._volume_names())
+        with _normal_priority(), pause as result:
+            self._pauses.append(result)
+            yield
+
+    def _upload_copy(self, target: Target, copy: ShadowCopy, on_status: shadow_upload.OnStatus) -> None:
+        name = target.repository.target
+        base = self._bases.get(name)
+        arguments = self._arguments(target, self.item.paths, base.snapshot if base else "")
+        entry = _report_entry(
+            self.item, shadow_upload.upload(target.repository, arguments, copy.placeholders, on_status)
+        )
+        entry["paused_seconds"] = max(pause.seconds for pause in self._pauses)
+        entry["bytes_added"] += self._precopied.get(name, 0)
+        self.outcomes[name] = entry
+
+    def _upload_live(self, paths: tuple[str, ...], total: int, problem: str = "") -> None:
+        def upload(target: Target, on_status: shadow_upload.OnStatus) -> None:
+            parent = self._latest(target)
+            arguments = self._arguments(target, paths, parent["id"] if parent else "")
+            summary = shadow_upload.summary_of(restic.run(target.repository, ["backup", *arguments], on_status))
+            self.outcomes[target.repository.target] = _report_entry(self.item, summary, problem)
+
+        self._for_each_target("save", total, upload)
+
+    def _for_each_target(
+        self, stage: str, total: int, action: Callable[[Target, shadow_upload.OnStatus], None]
+    ) -> None:
+        for target in list(self.targets):
+            self.context.progress.at(stage, self.item.name, total)
+            deadline = time.monotonic() + target.time_left
+
+            def on_status(status: dict[str, Any], deadline: float = deadline) -> None:
+                if time.monotonic() > deadline:
+                    raise ResticError(SLOW, "its upload would delay the other target")
+                self.context.progress.event(status)
+
+            try:
+                action(target, on_status)
+            except ResticError as error:
+                self.outcomes[target.repository.target] = error
+                self.targets.remove(target)
+                self._bases.pop(target.repository.target, None)
+            target.time_left = deadline - time.monotonic()
+
+    def _latest(self, target: Target) -> dict[str, Any] | None:
+        own = [snapshot for snapshot in target.snapshots if catalog.group_of(snapshot) == self.item.name]
+        return own[-1] if own else None
+
+    def _volume_names(self) -> list[str]:
+        return [volume.name for volume in self.item.volumes]
+
+    def _options(self, target: Target) -> list[str]:
+        settings = self.context.settings
+        options = ["--host", settings.node]
+        if settings.upload and target.repository.target == BUCKET:
+            options += ["--limit-upload", str(settings.upload)]
+        return options
+
+    def _arguments(self, target: Target, paths: tuple[str, ...], parent: str) -> list[str]:
+        item = self.item
+        tags = [catalog.TAG, f"group={item.name}", f"run={self.context.run}", f"mode={item.mode}"]
+        # A dump's path does not name its volumes.
+        tags += [f"volume={catalog.escape_tag(volume.name)}" for volume in item.volumes]
+        tags += primary_tags(item.volumes)
+        flags = [part for tag in tags for part in ("--tag", tag)]
+        all_paths = (*paths, manifest.path(self.context.dirs.run, item.name))
+        return [*flags, *self._options(target), *shadow_upload.selection(all_paths, item.exclude, parent)]
+
+
+def _sample_of(copy: ShadowCopy, sample: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Return the sample of a scan with the checksums at the instant of a copy."""
+    unchanged = manifest.rehash([entry for entry in sample if copy.is_placeholder(entry["path"])])
+    unchanged = [entry for entry in unchanged if copy.is_current(entry["path"])]
+    copied = [entry for entry in sample if copy.has(entry["path"]) and not copy.is_placeholder(entry["path"])]
+    with shadow_upload.in_place(copy.places):
+        return sorted([*unchanged, *manifest.rehash(copied)], key=lambda entry: entry["path"])
+
+
+@contextlib.contextmanager
+def _normal_priority() -> Iterator[None]:
+    """The backup's units run at idle priority, but an app waits for this block."""
+    niceness = os.getpriority(os.PRIO_PROCESS, 0)
+    if niceness <= 0:
+        yield
+        return
+    process.run(["renice", "--priority", "0", "--pid", str(os.getpid())], SNAPSHOT_TIMEOUT)
+    process.run(["ionice", "--class", "best-effort", "--pid", str(os.getpid())], SNAPSHOT_TIMEOUT)
+    try:
+        yield
+    finally:
+        os.setpriority(os.PRIO_PROCESS, 0, niceness)
+        process.run(["ionice", "--class", "idle", "--pid", str(os.getpid())], SNAPSHOT_TIMEOUT)
 
 
 @contextlib.contextmanager
@@ -120,70 +338,15 @@ def _snapshot_of(app: str, folder: str) -> Iterator[None]:
     snapshot = f"{layout.POOL}/{app}/backup"
     delete = ["btrfs", "subvolume", "delete", snapshot]
     process.run(delete, SNAPSHOT_TIMEOUT)  # that of a killed run
-    # Writable, for `_force_reread`.
+    # Writable, for `manifest.touch_recent`.
     result = process.run(["btrfs", "subvolume", "snapshot", replicas.live_volume(app), snapshot], SNAPSHOT_TIMEOUT)
     if result.returncode:
         raise OSError(errno.EIO, f"cannot take a snapshot: {result.error}", folder)
     try:
-        with confinement.private_bind(snapshot, folder):
+        with confinement.private_binds({folder: snapshot}):
             yield
     finally:
         process.run(delete, SNAPSHOT_TIMEOUT)
-
-
-def _latest_snapshot(context: RunContext, name: str) -> dict[str, Any] | None:
-    """Return the latest snapshot of a group, or None."""
-    snapshots = [snapshot for snapshot in context.snapshots if catalog.group_of(snapshot) == name]
-    return snapshots[-1] if snapshots else None
-
-
-def _save_files(context: RunContext, item: BackupGroup, paths: tuple[str, ...]) -> dict[str, Any]:
-    parent = _latest_snapshot(context, item.name)
-    context.progress.at("survey", item.name)
-    extra = {"swarm": raft.prepare(context.client)} if item.name == "swarm" else None
-    parent_time = catalog.time_of(parent) if parent else None
-    scan = manifest.scan(paths, parent_time or 0.0, item.exclude)
-    # Mode `pause` continues below even without containers, to detect a container that starts during the backup.
-    if item.mode == "hot" or context.client is None:
-        _force_reread(item, parent_time)
-        _write_manifest(context, item, manifest.without_mapped_files(scan["sample"]), scan["counts"], extra)
-        problem = _exclude_problem(context, item, paths, scan["counts"])
-        return _report_entry(item, _backup(context, item, paths, parent, scan["counts"]["bytes"]), problem)
-    precopy = None
-    started = time.time()
-    if scan["changed"] > PRECOPY_THRESHOLD and item.containers:
-        context.progress.at("prepare", item.name, scan["counts"]["bytes"])
-        precopy = _precopy(context, item, paths, parent)
-    _force_reread(item, started if precopy else parent_time)
-    journal = context.dirs.pause_journal
-    volumes = [volume.name for volume in item.volumes]
-    for attempts_left in reversed(range(LOCK_ATTEMPTS)):
-        try:
-            with quiesce.paused(context.client, item.containers, journal, context.run, volumes) as paused:
-                _write_manifest(context, item, manifest.rehash(scan["sample"]), scan["counts"])
-                timeout = PAUSE_TIMEOUT if paused.names else None
-                summary = _backup(context, item, paths, precopy or parent, scan["counts"]["bytes"], timeout)
-            break
-        except ResticError as error:
-            if error.kind != "locked" or not attempts_left:
-                raise
-        # The master is pruning the repository. Wait for its lock while the containers are running.
-        restic.run(context.repository, ["snapshots", "--latest", "1"])
-    if precopy and context.repository.target == BUCKET:  # the disk is append-only
-        # Harmless if it fails: retention removes stale pre-copy snapshots.
-        with contextlib.suppress(ResticError):
-            restic.run(context.repository, ["forget", precopy["id"]], timeout=300)
-    entry = {**_report_entry(item, summary, paused.problem), "paused_seconds": paused.seconds}
-    if precopy:
-        entry["bytes_prepared"] = precopy["added"]  # uploaded before the pause
-        entry["bytes_added"] += precopy["added"]
-    return entry
-
-
-def _force_reread(item: BackupGroup, parent_time: float | None) -> None:
-    """Make restic reread the volume files that may have changed unnoticed since the parent snapshot."""
-    if item.volumes and parent_time is not None:
-        manifest.touch_recent(item.paths, parent_time, item.exclude)
 
 
 def _exclude_problem(context: RunContext, item: BackupGroup, paths: tuple[str, ...], counts: dict[str, int]) -> str:
@@ -209,24 +372,6 @@ def _path_and_parents(path: str) -> list[str]:
 def _has_no_files(path: str) -> bool:
     """Return whether a directory tree contains no files."""
     return not any(names for _, _, names in os.walk(path)) and not os.path.isfile(path)
-
-
-def _save_dump(context: RunContext, item: BackupGroup) -> dict[str, Any]:
-    folder = os.path.join(context.dirs.state, "dumps", item.name)
-    context.progress.at("dump", item.name)
-    try:
-        # Use a stable path, so that restic compares the dump with the previous one.
-        written = dump.write(context.client, item.containers[0], item.dump, os.path.join(folder, "dump"))
-        counts = {"files": 1, "bytes": written["size"]}
-        status = os.lstat(written["path"])
-        sample = [{**{key: written[key] for key in ("path", "size", "sha256")}, "mtime": status.st_mtime_ns}]
-        container = container_config.describe(context.client, item.containers[0].id)
-        _write_manifest(context, item, sample, counts, {"dump": written, "container": container})
-        parent = _latest_snapshot(context, item.name)
-        return _report_entry(item, _backup(context, item, (written["path"],), parent, written["size"]))
-    finally:
-        files.discard_tree(folder)
-        files.remove(manifest.path(context.dirs.run, item.name))  # contains the container's secrets
 
 
 @contextlib.contextmanager
@@ -286,64 +431,8 @@ def _write_manifest(
     manifest.write(manifest.path(context.dirs.run, item.name), metadata, sample, counts)
 
 
-def _arguments(
-    context: RunContext, item: BackupGroup, paths: tuple[str, ...], parent: dict[str, Any] | None
-) -> list[str]:
-    upload = context.settings.upload if context.repository.target == BUCKET else 0
-    options = ["--host", context.settings.node, "--no-scan"]
-    if upload:
-        options += ["--limit-upload", str(upload)]
-    if parent:
-        options += ["--parent", parent["id"]]
-    for pattern in item.exclude:
-        options += ["--exclude", pattern]
-    return [*options, "--", *paths]
-
-
-def _backup(
-    context: RunContext,
-    item: BackupGroup,
-    paths: tuple[str, ...],
-    parent: dict[str, Any] | None,
-    total: int,
-    timeout: float | None = None,
-) -> dict[str, Any]:
-    context.progress.at("save", item.name, total)
-    tags = [catalog.TAG, f"group={item.name}", f"run={context.run}", f"mode={item.mode}"]
-    # A dump's path does not name its volumes.
-    tags += [f"volume={catalog.escape_tag(volume.name)}" for volume in item.volumes]
-    tags += primary_tags(item.volumes)
-    flags = [part for tag in tags for part in ("--tag", tag)]
-    all_paths = (*paths, manifest.path(context.dirs.run, item.name))
-    if timeout:
-        flags += ["--retry-lock", "10s"]
-    command = ["backup", *flags, *_arguments(context, item, all_paths, parent)]
-    return _summary(restic.run(context.repository, command, context.progress.event, timeout=timeout))
-
-
-def _precopy(
-    context: RunContext, item: BackupGroup, paths: tuple[str, ...], parent: dict[str, Any] | None
-) -> dict[str, Any] | None:
-    """Upload the changed data while the containers are running. Return {"id", "added": bytes}, or None.
-
-    This snapshot is inconsistent. It only serves as the parent of the snapshot taken during the pause.
-    """
-    command = ["backup", "--tag", PRECOPY_TAG, *_arguments(context, item, paths, parent)]
-    try:
-        summary = _summary(restic.run(context.repository, command, context.progress.event))
-    except ResticError as error:
-        if error.kind != "unreadable":  # the snapshot during the pause decides
-            raise
-        summary = _summary(error.events)
-    return {"id": summary["snapshot_id"], "added": _bytes_added(summary)} if summary.get("snapshot_id") else None
-
-
 def _bytes_added(summary: dict[str, Any]) -> int:
     return summary.get("data_added_packed", summary.get("data_added", 0))
-
-
-def _summary(events: list[dict[str, Any]]) -> dict[str, Any]:
-    return next((event for event in events if event.get("message_type") == "summary"), {})
 
 
 def _report_entry(item: BackupGroup, summary: dict[str, Any], problem: str = "") -> dict[str, Any]:

@@ -87,7 +87,9 @@ class Release(Operation):
         node = self.record.node
         phrases = []
         paths = ", ".join(tree.path for tree in self.trees)
-        if self.checkpoint:
+        if self.checkpoint and not self.replaces_data:
+            phrases.append(f"stop the changed services of {self.app}, and save {paths} to {PLACES[self.checkpoint]}")
+        elif self.checkpoint:
             phrases.append(f"stop {self.app}, and save {paths} to {PLACES[self.checkpoint]}")
         if self.replaces_data:
             phrases.append(f"replace {paths} with the earlier data")

@@ -15,7 +15,7 @@ from omega.repository.errors import RestoreError
 from omega.repository.manifest import NAME as MANIFEST
 
 TAG = "rpiomega"  # on every snapshot that rpiomega creates, in addition to group=, run= and mode=
-PRECOPY_TAG = "rpiomega-warm"  # in place of TAG: an inconsistent snapshot, which is only the parent of the next
+PRECOPY_TAG = "rpiomega-warm"  # in place of TAG: an inconsistent snapshot; see omega.apps.shadow_upload
 CHECKPOINT_TAG = "rpiomega-checkpoint"  # in place of TAG: see omega.apps.node.checkpoints.snapshots
 EXPIRING_TAG = "rpiomega-expiring"  # on a checkpoint that may be forgotten by its age
 DELETED_TAG = "rpiomega-deleted="  # in place of TAG, before the ID of a checkpoint that its node has deleted

@@ -12,7 +12,7 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 _LIBC = ctypes.CDLL(None, use_errno=True)  # before forking: the child of a threaded process must not take locks
 _CLONE_FS, _CLONE_NEWNS = 0x200, 0x20000  # unshare(2)
@@ -37,19 +37,26 @@ def restrict_writes(writable: Sequence[str]) -> None:
 
 
 @contextlib.contextmanager
-def private_bind(source: str, target: str) -> Iterator[None]:
-    """Mount `source` on `target` during the block, only for this thread and the programs that it starts."""
+def private_binds(binds: Mapping[str, str]) -> Iterator[None]:
+    """Mount {target: source} in this order during the block, only for this thread and the programs that it starts."""
 
     def check(result: int) -> None:
         if result:
-            raise OSError(number := ctypes.get_errno(), os.strerror(number), target)
+            raise OSError(number := ctypes.get_errno(), os.strerror(number), ", ".join(binds))
 
     directory = os.getcwd()
     with open("/proc/thread-self/ns/mnt", "rb") as original:
         check(_LIBC.unshare(_CLONE_NEWNS))
         try:
             check(_LIBC.mount(None, b"/", None, ctypes.c_ulong(_MS_REC | _MS_SLAVE), None))
-            check(_LIBC.mount(os.fsencode(source), os.fsencode(target), None, ctypes.c_ulong(_MS_BIND), None))
+            with contextlib.ExitStack() as opened:
+                sources = {}  # by descriptors, because one mount may hide the source of the next
+                for target, source in binds.items():
+                    descriptor = os.open(source, os.O_PATH)
+                    opened.callback(os.close, descriptor)
+                    sources[target] = f"/proc/self/fd/{descriptor}"
+                for target, source in sources.items():
+                    check(_LIBC.mount(os.fsencode(source), os.fsencode(target), None, ctypes.c_ulong(_MS_BIND), None))
             yield
         finally:
             # setns(2) refuses while a thread that the block has started still shares the working directory.

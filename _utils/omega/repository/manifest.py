@@ -29,21 +29,18 @@ def path(folder: str, group: str) -> str:
     return os.path.join(folder, "manifest", group, NAME)
 
 
-def scan(paths: Iterable[str], since: float = 0.0, exclude: Iterable[str] = ()) -> dict[str, Any]:
+def scan(paths: Iterable[str], exclude: Iterable[str] = ()) -> dict[str, Any]:
     """Count the files below `paths` and hash a random sample of limited size. The files may change during the scan.
 
-    :param since: Unix time of the previous snapshot
     :param exclude: restic exclude patterns
-    :return: ``{"counts": {"files", "bytes"}, "changed": bytes modified after `since`, "sample": [...]}``; each sample
-        entry has path, size, mtime (nanoseconds) and sha256
+    :return: ``{"counts": {"files", "bytes"}, "sample": [...]}``; each sample entry has path, size, mtime
+        (nanoseconds) and sha256
     """
-    count = size = changed = 0
+    count = size = 0
     reservoir: list[tuple[str, os.stat_result]] = []
     for name, status in _walk(paths, exclude_matcher(exclude)):
         count += 1
         size += status.st_size
-        if max(status.st_mtime, status.st_ctime) > since:
-            changed += status.st_size
         # Reservoir sampling: every file is equally likely to be chosen.
         slot = count - 1 if count <= MAX_SAMPLE_FILES else secrets.randbelow(count)
         if count <= MAX_SAMPLE_FILES:
@@ -60,7 +57,7 @@ def scan(paths: Iterable[str], since: float = 0.0, exclude: Iterable[str] = ()) 
             sample.append(entry)
             remaining -= entry["size"]
     sample.sort(key=lambda item: item["path"])
-    return {"counts": {"files": count, "bytes": size}, "changed": changed, "sample": sample}
+    return {"counts": {"files": count, "bytes": size}, "sample": sample}
 
 
 def count_unchanged(paths: Iterable[str], since: float, exclude: Iterable[str] = ()) -> dict[str, int]:
@@ -70,7 +67,7 @@ def count_unchanged(paths: Iterable[str], since: float, exclude: Iterable[str] =
 
 
 def rehash(sample: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Hash the sampled files again, up to MAX_SAMPLE_BYTES. Call this while the writers are quiesced."""
+    """Hash the sampled files again, up to MAX_SAMPLE_BYTES."""
     result = []
     remaining = MAX_SAMPLE_BYTES
     for entry in sample:
@@ -99,7 +96,7 @@ def touch_recent(paths: Iterable[str], parent_time: float, exclude: Iterable[str
     """Update the ctime of files that may have been written through mmap after the parent snapshot read them.
 
     restic does not reread a file whose size, mtime and ctime match the parent snapshot. `--force` would reread every
-    file, which takes too long while containers are paused.
+    file.
 
     :param parent_time: Unix time at which the parent snapshot started
     :param exclude: restic exclude patterns

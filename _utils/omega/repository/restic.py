@@ -40,7 +40,7 @@ _READ_ONLY_COMMANDS = ("snapshots", "ls", "restore", "dump", "cat", "stats")
 _CACHE_RESERVE = 50_000_000  # bytes
 _MAX_ERROR_LINES = 200
 RETRY_LIMIT = RetryLimit  # tests substitute shorter limits
-SHORT_RETRY = 30  # seconds; the disk does not throttle, and containers may be paused meanwhile
+SHORT_RETRY = 30  # seconds; the disk does not throttle
 _STOP_TIMEOUT = 20  # seconds for restic to remove its lock after SIGINT
 
 
@@ -286,7 +286,7 @@ def unlock(repository: Repository) -> None:
 
 
 def _exit_with_parent() -> None:
-    """Make the child receive SIGINT when its parent exits, so that restic never reads while containers write again.
+    """Make the child receive SIGINT when its parent exits, so that restic never reads a half-deleted shadow copy.
 
     On SIGINT restic removes its lock and creates no snapshot (restic manual, exit code 130).
     """

@@ -68,7 +68,7 @@ class Drill:
             ``disk_unavailable``: it failed only because the backup disk is absent, full or read-only.
         :raises RestoreError: busy: a backup, restore or drill is already running
         """
-        with run_lock(self.dirs, LOCK_TIMEOUT):
+        with run_lock(self.dirs, LOCK_TIMEOUT, is_urgent=False):
             self._clean_up()
             self._take_first_backups()
             started = int(time.time())

@@ -41,7 +41,9 @@ EVENTS = {
     "barrier": Keys({}),
     "log": Keys({"text": str}),
     "start": Keys({"step": Name}),
-    "progress": Keys({"what": str}, step=Name, group=str, percent=float),
+    "progress": Keys(
+        {"what": str}, step=Name, group=str, percent=float, bytes_done=float, bytes_total=float, rate=float
+    ),
     "state": Keys({"id": str, "sls": str, "number": int, "total": int}),
     "state_failed": Keys({"id": str, "message": str}),
     "waiting": Keys({"text": str}),

@@ -172,7 +172,7 @@ class Row:
             self.log(f"{event.get('step', '')}: {group}")
             self._say(f"{self.name}: {group}")
         percent = event.get("percent")
-        self.detail = f"{group} {percent:.0f} %" if percent else group
+        self.detail = joined(f"{group} {percent:.0f} %" if percent else group, titles.amounts(event))
 
     @property
     def activity(self) -> str:

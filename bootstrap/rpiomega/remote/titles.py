@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from typing import Any
+
+from omega.core import units
+
 UNTITLED = "working"
 # A step, a listed function or a Salt function -> its title. One that is quick and changes nothing needs none.
 STEPS = {
@@ -87,6 +91,7 @@ STAGES = {
     "survey": "measuring",
     "dump": "dumping",
     "prepare": "preparing",
+    "copy": "copying the last changes of",
     "save": "saving",
     "restore": "restoring",
     "drill": "checking",
@@ -137,6 +142,17 @@ def step(name: str) -> str:
 def progress(what: str) -> str:
     """Return the text of a progress event. Only those of backups, drills and restores are identifiers."""
     return STAGES.get(what, what)
+
+
+def amounts(event: dict[str, Any]) -> str:
+    """Return the bytes, the rate and the time left of a progress event; "" until its copy has a rate."""
+    done, total, rate = (event.get(key, 0) for key in ("bytes_done", "bytes_total", "rate"))
+    if rate < 1:
+        return ""
+    if total <= done:
+        return f"{units.size(done)}, {units.size(rate)}/s"
+    left = units.short_age((total - done) / rate)
+    return f"{units.size(done)} of {units.size(total)}, {units.size(rate)}/s, {left} left"
 
 
 def state(sls: str, state_id: str) -> str:

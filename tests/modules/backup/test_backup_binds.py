@@ -79,13 +79,14 @@ def test_bind_mounts_share_the_volume_pause_and_restore_on_a_blank_board(node, m
     mounts = [Mount("/app", str(app), type="bind"), Mount("/app.conf", str(conf), type="bind")]
     writer = node.container("while :; do echo x >>/app/log; sleep 0.01; done", [volume], mounts=mounts)
     until((app / "log").exists, 30, "the writer")
-    seen, backup = {}, save._backup
+    seen = {}
 
-    def watched(context, item, *more):
-        seen[item.name] = (node.status(writer), picture(app))
-        return backup(context, item, *more)
+    def watched(client, containers, volumes):
+        if not seen:  # the restore pauses too
+            seen[f"volume:{volume.name}"] = (node.status(writer), picture(app))
+        return ""
 
-    monkeypatch.setattr(save, "_backup", watched)
+    monkeypatch.setattr(save.quiesce, "detect_writer", watched)
     monkeypatch.setattr(restore_node, "BOARD_PATHS", (str(conf.parent),))
     report = node.run()
     assert report["ok"], report
@@ -202,8 +203,8 @@ def test_writes_through_mmap_are_saved_and_restored_although_the_mtime_stays(nod
 
         mapped[0] = 1
         monkeypatch.setattr(save.quiesce, "paused", written_just_before)
-        for warm_bytes in (0, 1 << 30):  # the parent: the upload before the pause, then the snapshot before
-            monkeypatch.setattr(save, "PRECOPY_THRESHOLD", warm_bytes)
+        for small_size in (0, 0, 1 << 30):
+            monkeypatch.setattr(save.shadow_upload, "SMALL_SIZE", small_size)
             snapshot = entry(node.run([group]), group)["snapshot"]
             assert node.dump(snapshot, str(shm)) == mapped[:]
         saved = mapped[:]

@@ -1,5 +1,6 @@
 """Backups of one node: a real Docker daemon, a real restic, a repository in a directory."""
 
+import contextlib
 import dataclasses
 import fcntl
 import hashlib
@@ -8,15 +9,20 @@ import os
 import re
 import shutil
 import signal
+import sqlite3
 import subprocess
+import sys
+import threading
 from types import SimpleNamespace
 
 import backup_site
 import pytest
+import restic_repository
 from backup_repository import restore_fails
 from backup_site import Node, entry
 from dockerds import missing
 
+from omega.backup import lock, save, scratch
 from omega.backup import run as backup_run
 from omega.plans import backup_summary
 from omega.repository import restic
@@ -115,17 +121,140 @@ def test_a_writer_is_consistent_when_paused_and_not_when_copied_hot(node):
     assert not all(hot)
 
 
-def test_large_changes_are_uploaded_before_the_pause(node):
+@pytest.fixture
+def far(node, monkeypatch):
+    """A second repository. The first counts as the disk's, without its server."""
+    restic_repository.make(node.root / "far", backup_site.PASSWORD)
+    far = dataclasses.replace(node.repository, url=str(node.root / "far"))
+    node.repository = dataclasses.replace(node.repository, fallback=far)
+    monkeypatch.setattr(restic.Repository, "target", property(lambda own: "bucket" if own.url == far.url else "disk"))
+    monkeypatch.setattr(restic, "require_reachable", lambda repository: None)
+    return far
+
+
+def test_all_targets_share_one_pause_in_which_restic_does_not_run(node, far, monkeypatch):
     volume = node.volume()
-    (node.path(volume) / "data").write_bytes(os.urandom(60_000_000))
-    node.container(volumes=[volume])
+    content = os.urandom(20_000_000)
+    (node.path(volume) / "data").write_bytes(content)
+    container = node.container(volumes=[volume])
+    live = os.open(node.path(volume) / "data", os.O_WRONLY)  # during an upload, the path leads to the shadow copy
+    pauses = []
+    paused, run = save.quiesce.paused, restic.run
+
+    def watched(*arguments, **options):
+        assert node.status(container) == "running"
+        if pauses:
+            os.pwrite(live, b"after the pause", 0)
+        return run(*arguments, **options)
+
+    monkeypatch.setattr(save.quiesce, "paused", lambda *arguments: pauses.append(1) or paused(*arguments))
+    monkeypatch.setattr(restic, "run", watched)
     report = node.run(only=[f"volume:{volume.name}"])
-    saved = entry(report, f"volume:{volume.name}")
-    assert report["ok"], report
-    assert saved["bytes_added"] > 60_000_000
-    # The second pass found everything in the repository; the first one's snapshot is gone.
-    assert saved["bytes_added"] - saved["bytes_prepared"] < 100_000
-    assert len(node.snapshots()) == 1
+    os.close(live)
+    assert (report["ok"], pauses) == (True, [1]), report
+    assert entry(report, f"volume:{volume.name}")["bytes_added"] > len(content)
+    for repository in (node.repository, far):
+        node.repository = repository
+        (snapshot,) = node.snapshots("rpiomega")
+        assert node.dump(snapshot["id"], str(node.path(volume) / "data")) == content
+    assert scratch.NAME not in os.listdir(node.dirs.state)
+
+
+def before_each_upload(monkeypatch, action):
+    """Call a function with the repository, and then send a status message as restic does in a long upload."""
+    run = restic.run
+
+    def slow(repository, arguments, on_event=None, **options):
+        if arguments[0] == "backup":
+            action(repository)
+            on_event({})
+        return run(repository, arguments, on_event, **options)
+
+    monkeypatch.setattr(restic, "run", slow)
+
+
+def test_a_slow_bucket_gets_its_backup_after_the_disk_has_a_complete_one(node, far, monkeypatch):
+    node.container(volumes=[node.volume()])
+    monkeypatch.setattr(backup_run, "FAR_TARGET_TIME", 0)
+    uploads = []
+    before_each_upload(monkeypatch, lambda own: uploads.append((own.target, bool(node.state()["success"]))))
+    assert node.run()["ok"]
+    assert uploads == [("disk", False), ("bucket", False), ("disk", False), ("bucket", True), ("bucket", True)]
+    assert len(restic.snapshots(far)) == 2
+
+
+def test_a_backup_gives_way_to_a_restore_and_then_begins_again(node, monkeypatch):
+    monkeypatch.setattr(backup_run, "GRACE_TIME", 0)
+    events = []
+
+    def restore():
+        with lock.run_lock(node.dirs):
+            events.append("restore")
+
+    thread = threading.Thread(target=restore)
+
+    def start_restore(_):
+        events.append("upload")
+        if len(events) == 1:
+            thread.start()
+            wait_for(lambda: lock.is_needed(node.dirs))
+
+    before_each_upload(monkeypatch, start_restore)
+    assert node.run()["ok"]
+    thread.join()
+    assert events == ["upload", "restore", "upload"]
+
+
+def test_a_volume_that_is_removed_during_the_backup_is_no_failure(node, monkeypatch):
+    volume = node.volume()
+    container = node.container(volumes=[volume])
+    before_each_upload(monkeypatch, lambda _: (container.remove(force=True), volume.remove()))
+    report = node.run()
+    assert (report["ok"], [item["name"] for item in report["groups"]]) == (True, ["files"])
+
+
+@pytest.mark.long
+def test_sqlite_passes_its_check_in_fifty_backups_under_a_writer(node):
+    volume = node.volume()
+    path = node.path(volume) / "app.db"
+    container = node.container(volumes=[volume])
+    writer = subprocess.Popen([sys.executable, "-c", SQLITE_WRITER, path], stdout=subprocess.PIPE)
+    paused = save.quiesce.paused
+
+    @contextlib.contextmanager
+    def with_the_writer(*arguments):  # the test's image has no SQLite
+        writer.send_signal(signal.SIGSTOP)
+        os.waitpid(writer.pid, os.WUNTRACED)
+        with paused(*arguments) as result:
+            yield result
+        writer.send_signal(signal.SIGCONT)
+
+    counts = []
+    with pytest.MonkeyPatch.context() as patch, contextlib.ExitStack() as stack:
+        stack.callback(writer.kill)
+        patch.setattr(save.quiesce, "paused", with_the_writer)
+        writer.stdout.readline()
+        for turn in range(50):
+            snapshot = entry(node.run([f"volume:{volume.name}"]), f"volume:{volume.name}")["snapshot"]
+            target = node.root / f"restored-{turn}"
+            restic.run(node.repository, ["restore", f"{snapshot}:{path.parent}", "--target", str(target)])
+            with contextlib.closing(sqlite3.connect(target / "app.db")) as database:
+                assert database.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
+                counts.append(database.execute("SELECT sum(version) FROM rows").fetchone()[0])
+            shutil.rmtree(target)
+    assert counts == sorted(set(counts)) and node.status(container) == "running"
+
+
+SQLITE_WRITER = """
+import random, sqlite3, sys
+database = sqlite3.connect(sys.argv[1], isolation_level=None)
+database.executescript("PRAGMA journal_mode=WAL; CREATE TABLE rows (version, data); CREATE INDEX one ON rows (version)")
+database.execute("INSERT INTO rows SELECT 0, randomblob(4000) FROM json_each(?)", [str([0] * 5000)])
+print(flush=True)
+while True:
+    update = "UPDATE rows SET version = version + 1, data = randomblob(4000) WHERE rowid = ?"
+    database.execute(update, [random.randrange(5000)])
+"""
 
 
 def test_a_container_that_exits_between_planning_and_pause_is_tolerated(node, monkeypatch):
@@ -144,15 +273,19 @@ def test_a_container_that_exits_between_planning_and_pause_is_tolerated(node, mo
     assert not os.path.exists(node.dirs.pause_journal)
 
 
-def test_a_container_unpaused_during_the_backup_fails_the_group(node, tmp_path):
+def test_a_container_unpaused_during_the_backup_fails_the_group(node, monkeypatch):
     volume = node.volume()
     (node.path(volume) / "data").write_text("value")
     container = node.container(volumes=[volume])
-    meddler = tmp_path / "restic"
-    unpause = f"docker -H {node.daemon.base_url} unpause {container.id} >/dev/null"
-    meddler.write_text(f'#!/bin/sh\ncase "$*" in *mode=pause*) {unpause};; esac\nexec {node.repository.program} "$@"\n')
-    meddler.chmod(0o755)
-    node.repository = dataclasses.replace(node.repository, program=str(meddler))
+    paused = save.quiesce.paused
+
+    @contextlib.contextmanager
+    def disturbed(*arguments):
+        with paused(*arguments) as result:
+            container.unpause()
+            yield result
+
+    monkeypatch.setattr(save.quiesce, "paused", disturbed)
     saved = entry(node.run(), f"volume:{volume.name}")
     assert not saved["ok"]
     assert container.name in saved["message"]
@@ -164,28 +297,16 @@ def wait_for(condition, timeout=30.0):
     return until(condition, timeout, pause=0.02)
 
 
-@pytest.mark.parametrize(
-    "moment",
-    [*(pytest.param(name, marks=pytest.mark.long) for name in ("journal", "paused", "restic")), "everything"],
-)
-def test_release_unpauses_containers_after_sigkill(node, moment):
+def test_release_unpauses_containers_after_sigkill(node):
     volume = node.volume()
     (node.path(volume) / "data").write_bytes(os.urandom(5_000_000))
     ours, owners = node.container(volumes=[volume]), node.container(volumes=[volume])
     owners.pause()
-    process = node.start_run()
-    looks = {
-        "journal": lambda: os.path.exists(node.dirs.pause_journal),
-        "paused": lambda: node.status(ours) == "paused",
-        "restic": lambda: node.status(ours) == "paused" and _locks(node),
-        "everything": lambda: node.status(ours) == "paused" and _locks(node),
-    }
+    process = node.start_run(stays_paused=True)
     try:
-        wait_for(looks[moment])
+        wait_for(lambda: node.status(ours) == "paused")
     finally:
-        if moment == "everything":  # as when the power fails, or the unit's control group is killed
-            os.killpg(process.pid, signal.SIGKILL)
-        process.kill()
+        os.killpg(process.pid, signal.SIGKILL)
         process.wait()
     released = node.release()
     assert node.status(ours) == "running"
@@ -195,22 +316,18 @@ def test_release_unpauses_containers_after_sigkill(node, moment):
     assert node.state()["last"]["message"].startswith("interrupted")
     assert not node.state()["last"]["ok"]
     assert not os.path.exists(node.dirs.pause_journal)
-    # restic ended with the run, so nothing of it is in the repository; the next run succeeds.
+    assert not os.path.exists(os.path.join(node.dirs.state, scratch.NAME))
     assert node.snapshots(f"group=volume:{volume.name}") == []
     assert node.run()["ok"]
     # Its lock may still be there: the system's first process may not have noticed yet that it ended.
     assert restic.run(node.repository, ["check", "--no-lock"])[-1]["num_errors"] == 0
 
 
-def _locks(node):
-    return os.listdir(os.path.join(node.repository.url, "locks"))
-
-
 def test_release_unpauses_a_killed_runs_containers_while_a_drill_holds_the_lock(node):
     volume = node.volume()
     (node.path(volume) / "data").write_bytes(os.urandom(5_000_000))
     container = node.container(volumes=[volume])
-    process = node.start_run()
+    process = node.start_run(stays_paused=True)
     try:
         wait_for(lambda: node.status(container) == "paused")
     finally:
@@ -228,12 +345,13 @@ def test_release_unpauses_a_killed_runs_containers_while_a_drill_holds_the_lock(
 def test_release_is_refused_during_a_run(node):
     volume = node.volume()
     container = node.container(volumes=[volume])
-    process = node.start_run()
+    process = node.start_run(stays_paused=True)
     try:
         wait_for(lambda: node.status(container) == "paused")
         with restore_fails("busy"):
             node.release()
     finally:
+        process.stdin.close()
         assert process.wait(60) == 0
     assert node.status(container) == "running"
 

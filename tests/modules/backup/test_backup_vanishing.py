@@ -21,15 +21,14 @@ def node(tmp_path):
 
 def around_restic(monkeypatch, before=lambda: None, after=lambda: None):
     """Change the files after the manifest is written: before restic starts, or as it ends."""
-    backup = save._backup
+    upload = save._GroupBackup._upload_live
 
     def disturbed(*arguments):
         before()
-        summary = backup(*arguments)
+        upload(*arguments)
         after()
-        return summary
 
-    monkeypatch.setattr(save, "_backup", disturbed)
+    monkeypatch.setattr(save._GroupBackup, "_upload_live", disturbed)
 
 
 def back_up_with_errors(tmp_path, messages):

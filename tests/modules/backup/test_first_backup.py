@@ -116,10 +116,10 @@ def test_an_incomplete_first_backup_lacks_the_apps_folder_and_so_does_not_count(
     monkeypatch.setattr(naming, "folder_of", lambda app: folder.name)
     save_group = save.save_group
 
-    def fail_for_the_database(context, group):
+    def fail_for_the_database(context, group, targets):
         if database.name in group.name:
             raise OSError("the disk is gone")
-        return save_group(context, group)
+        return save_group(context, group, targets)
 
     monkeypatch.setattr(save, "save_group", fail_for_the_database)
     request("shop", folder, database)
@@ -127,7 +127,7 @@ def test_an_incomplete_first_backup_lacks_the_apps_folder_and_so_does_not_count(
     assert node.snapshots() == []
 
 
-@pytest.mark.parametrize("phase", ["scan", "pause"])
+@pytest.mark.parametrize("phase", ["scan", "upload"])
 @pytest.mark.parametrize("rival", ["command", "backup"])
 def test_it_gives_way_at_once_and_is_taken_later(node, monkeypatch, phase, rival):
     container, volume = start(node, "shop")
@@ -141,14 +141,13 @@ def test_it_gives_way_at_once_and_is_taken_later(node, monkeypatch, phase, rival
 
     thread = threading.Thread(target=compete)
 
-    def endless(context, *_):
+    def endless(*_):
         thread.start()
-        assert node.status(container) == ("paused" if phase == "pause" else "running")
-        polling.until(lambda: phase == "pause" and context.progress.event({}), 10, "it to give way", extend=False)
+        polling.until(lambda: False, 10, "it to give way", extend=False)
 
     with monkeypatch.context() as patch, contextlib.ExitStack() as stack:
         stack.callback(may_end.set)
-        patch.setattr(*((save, "_backup") if phase == "pause" else (manifest, "scan")), endless)
+        patch.setattr(*((save.shadow_upload, "upload") if phase == "upload" else (manifest, "scan")), endless)
         assert take(node) == {}
         assert has_lock.wait(10)
         assert (node.status(container), waiting(node)) == ("running", ["shop"])

@@ -14,7 +14,7 @@ import restic_program
 import restic_repository
 from simulated_docker import SimulatedNode, install, version_of
 
-from omega.apps import naming, ownership
+from omega.apps import naming, ownership, shadow_upload
 from omega.apps.node import control, file_servers, journal, kept, recovery, release, storage, supervisor
 from omega.apps.node.checkpoints import backends, model, proposals, scope, store
 from omega.apps.node.checkpoints.model import BACKUP, COPY, DISPLACED, FAILED, LIFETIME, ROLLBACK, UPDATE
@@ -105,8 +105,9 @@ def cancel(seconds):
     raise Cancelled
 
 
-@pytest.mark.parametrize("kind", [COPY, BACKUP])
-def test_the_data_returns_as_it_was_at_the_stop_and_nothing_else_changes(node, tmp_path, monkeypatch, kind):
+@pytest.mark.parametrize(("kind", "small_size"), [(COPY, 0), (BACKUP, 0), (BACKUP, 10**6)])
+def test_the_data_returns_as_it_was_at_the_stop_and_nothing_else_changes(node, tmp_path, monkeypatch, kind, small_size):
+    monkeypatch.setattr(shadow_upload, "SMALL_SIZE", small_size)
     if kind == BACKUP:
         set_up_backups(node)
     data = tmp_path / "data"
@@ -124,15 +125,14 @@ def test_the_data_returns_as_it_was_at_the_stop_and_nothing_else_changes(node, t
     assert proposals.for_update(version_of("new")).kind == kind
     expected = {}
 
-    def save_after_a_last_write(app, draft, save=store.save):
-        assert not node.running
-        if draft.reason != FAILED:
-            overwrite_unnoticed(data / "rows", "last")
-            expected.update(describe(data, single))
-        return save(app, draft)
+    def stop_after_a_last_write(app, version, only=(), stop=App.stop):
+        overwrite_unnoticed(data / "rows", "last")
+        expected.update(describe(data, single))
+        stop(app, version, only)
 
-    monkeypatch.setattr(store, "save", save_after_a_last_write)
-    result = update("new", binds, kind)
+    with monkeypatch.context() as patch:
+        patch.setattr(App, "stop", stop_after_a_last_write)
+        result = update("new", binds, kind)
     overwrite_unnoticed(single, "next")
     overwrite_unnoticed(data / "rows", "next")
     (data / "gone").rename(data / "added")
@@ -153,6 +153,57 @@ def test_the_data_returns_as_it_was_at_the_stop_and_nothing_else_changes(node, t
     assert failed.location in outcome
     store.rewind(node.app, failed, 0)
     assert (data / "rows").read_text() == "next"
+
+
+def test_an_update_pauses_the_services_that_it_does_not_change_and_uploads_after_the_start(node, monkeypatch):
+    set_up_backups(node)
+    update("old")
+    node.containers["db"]["Mounts"] = [{"RW": True}]
+    at_upload = []
+    run = restic.run
+
+    def watch(repository, arguments, *more, **options):
+        assert node.containers["db"]["State"] == "running"
+        if arguments[0] == "backup":
+            at_upload.append(node.running)
+        return run(repository, arguments, *more, **options)
+
+    monkeypatch.setattr(restic, "run", watch)
+    update("new", checkpoint=BACKUP)
+    assert (node.starts, node.paused, at_upload) == (["db", "old", "new"], ["db"], [{"db", "new"}])
+    (checkpoint,) = kept_of(UPDATE)
+    assert checkpoint.snapshot and os.listdir(naming.kept_of("shop")) == [f"{checkpoint.id}.json"]
+
+
+def test_a_checkpoint_whose_upload_has_failed_still_returns(node, monkeypatch):
+    set_up_backups(node)
+    monkeypatch.setattr(shadow_upload, "SMALL_SIZE", 0)
+    update("old")
+    with monkeypatch.context() as patch:
+        patch.setattr(shadow_upload, "upload", fail)
+        checkpoint = update("new", checkpoint=BACKUP).checkpoint
+    assert kept_of(UPDATE)[0].is_pending
+    assert not update("old", checkpoint=BACKUP, restore=checkpoint).error
+    assert node.journal == ["db", "old", "db", "old"]
+
+
+def test_a_killed_update_does_not_leave_a_service_paused(node):
+    update("old")
+    journal.ReleaseJournal("", version_of("old"), version_of("new"), 0).enter(journal.SAVING)
+    node.containers["db"]["State"] = "paused"
+    recovery.attempt("shop")
+    assert node.running == {"db", "old"}
+
+
+@pytest.mark.parametrize(
+    ("streak", "exit_codes", "state"), [(0, [0], "running"), (0, [], "starting"), (3, [0, 1, 1, 1], "unhealthy")]
+)
+def test_a_pause_does_not_make_a_service_unhealthy(node, streak, exit_codes, state):
+    update("old")
+    node.containers["db"]["Status"] = "Up (unhealthy)"
+    probes = [{"ExitCode": code} for code in exit_codes]
+    node.containers["db"]["details"]["Health"] = {"FailingStreak": streak, "Log": probes}
+    assert node.app.service_states(version_of())["db"].state == state
 
 
 def update_until(node, image, steps):
@@ -262,7 +313,7 @@ def test_a_return_that_fails_leads_back_to_the_later_data(node):
     checkpoint = update("new").checkpoint
     node.start_errors.append(Failure("it does not start"))
     assert not update("old", restore=checkpoint).is_active
-    assert node.journal == ["db", "old", "db", "new", "db", "new"]
+    assert node.journal == ["db", "old", "new", "db", "new"]
 
 
 def pass_days(monkeypatch, days):

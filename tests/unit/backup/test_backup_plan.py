@@ -527,12 +527,13 @@ def test_two_databases_with_data_of_their_own_are_both_dumped_though_all_else_is
     assert {one.containers[0].name for one in groups if one.dump} == {"shop", "wiki"}
 
 
-def test_a_dns_container_is_not_paused_unless_configured():
-    """restic queried the paused DNS server until the timeout, and nothing else was saved."""
-    user = replace(container("pihole", "etc"), serves_dns=True)
-    group = named(plan(facts([volume("etc")], [user]), BackupSettings("pi1")))["volume:etc"]
-    assert group.mode == "hot" and "DNS" in group.warnings[0]
-    assert modes([volume("etc")], [user], volumes={"etc": "pause"}) == {"volume:etc": "pause"}
+def test_a_library_is_not_paused_and_follows_the_database_that_names_its_files():
+    made = [volume("albums"), volume("db")]
+    here = facts(made, [container("a", "albums", "db")], libraries=(made[0].path,))
+    groups = [(item.name, item.mode) for item in plan(here, BackupSettings("pi1")).groups if item.volumes]
+    assert groups == [("volume:db", "pause"), ("volume:albums", "hot")]
+    labelled = replace(here, containers=(container("a", "albums", "db", labels={"": "pause"}),))
+    assert [item.mode for item in plan(labelled, BackupSettings("pi1")).groups if item.volumes] == ["pause"]
 
 
 def test_the_disk_of_a_symlink_target_must_be_mounted():

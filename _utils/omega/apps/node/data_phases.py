@@ -13,6 +13,7 @@ from dataclasses import replace
 from omega.apps.node import journal, replicas
 from omega.apps.node.checkpoints import backends, scope, store
 from omega.apps.node.checkpoints.model import ASIDE, FAILED, INCOMING, POOL, Checkpoint
+from omega.apps.node.checkpoints.writers import Writers
 from omega.apps.node.journal import ARRIVING, KEEPING, RETURNING, SETTING_ASIDE, ReleaseJournal
 from omega.apps.node.runtime import App
 from omega.apps.trees import Tree
@@ -21,9 +22,9 @@ from omega.core.errors import Failure
 from omega.core.service_data import within
 
 
-def save(app: App, draft: Checkpoint) -> Checkpoint:
-    """SAVING: copy the last changes of the stopped app."""
-    checkpoint = store.save(app, draft)
+def save(app: App, draft: store.Draft, writers: Writers) -> Checkpoint:
+    """SAVING: copy the last changes."""
+    checkpoint = draft.save(writers)
     if checkpoint.kind == POOL:
         # The standby gets no other copy until the journal is closed, so a failover continues from this moment.
         try:
@@ -69,7 +70,7 @@ def return_data(app: App, entry: ReleaseJournal, checkpoint: Checkpoint) -> None
     is_renamed = checkpoint.kind == ASIDE and not replicas.live_volume(app.name)
     if entry.phase != RETURNING:
         entry = entry.enter(KEEPING)
-        store.require(app, checkpoint)
+        store.require(app, store.uploaded(app, checkpoint))
         if is_renamed:
             _set_failed_aside(app, entry, checkpoint)
         else:
@@ -101,7 +102,7 @@ def _copy_failed(app: App, entry: ReleaseJournal, checkpoint: Checkpoint) -> Rel
         store.delete_drafts(app)  # of earlier attempts
         try:
             draft = store.create(app, checkpoint.kind, FAILED, trees, entry.version.id, entry.release)
-            store.save(app, replace(draft, snapshot=checkpoint.snapshot, created=checkpoint.created))
+            store.save(app, draft)
             return entry
         except (Failure, OSError) as error:
             if replicas.live_volume(app.name):  # no rename leaves the pool

@@ -17,8 +17,9 @@ from typing import Any
 
 from omega.apps import naming
 from omega.apps.node import data_phases, journal, logs, ports, readiness, storage
-from omega.apps.node.checkpoints import scope, store
+from omega.apps.node.checkpoints import scope, store, writers
 from omega.apps.node.checkpoints.model import ASIDE, INCOMING, POOL, RESTORE, ROLLBACK, UPDATE, Checkpoint, Kind
+from omega.apps.node.checkpoints.writers import Writers
 from omega.apps.node.images import images, unused
 from omega.apps.node.journal import KEEPING, RESUMING, RETURNING, SAVING, SETTING_ASIDE, STARTING, ReleaseJournal
 from omega.apps.node.runtime import BACKUP_LOCK, App
@@ -149,20 +150,28 @@ def _replace(app: App, previous: AppVersion, version: AppVersion, options: Relea
 
 
 def _replace_data(
-    app: App, entry: ReleaseJournal, draft: Checkpoint | None, source: Checkpoint | None
+    app: App, entry: ReleaseJournal, draft: store.Draft | None, source: Checkpoint | None
 ) -> ReleaseJournal:
     """Go from SAVING to STARTING, and return the journal."""
-    if draft or source:
-        app.stop(entry.previous)
-    if draft and draft.kind == ASIDE:
-        entry = replace(entry, checkpoint=draft, source=source).enter(SETTING_ASIDE)
+    running = Writers(app, entry.previous, _replaced_services(entry.previous, entry.version))
+    if source:
+        running.stop_all()
+    if draft and draft.checkpoint.kind == ASIDE:
+        running.stop_all()
+        entry = replace(entry, checkpoint=draft.checkpoint, source=source).enter(SETTING_ASIDE)
         data_phases.exchange(app, entry)
         return _install(app, entry)
     if draft:
-        entry = replace(entry, checkpoint=data_phases.save(app, draft))
+        entry = replace(entry, checkpoint=data_phases.save(app, draft, running))
     if source:
         entry = data_phases.rewind(app, entry, source)
     return _install(app, entry)
+
+
+def _replaced_services(old: AppVersion, new: AppVersion) -> list[str] | None:
+    """Return the services whose containers a version replaces; None for all."""
+    names = [name for name, service in old.services.items() if service != new.services.get(name)]
+    return None if len(names) == len(old.services) or old.replicate != new.replicate else names
 
 
 def _install(app: App, entry: ReleaseJournal) -> ReleaseJournal:
@@ -232,6 +241,8 @@ def _roll_back(entry: ReleaseJournal) -> str:
     job.waiting(f"the deployment of {app.name} failed: rolling back")
     outcome = "rolled back: the previous version is running"
     try:
+        if entry.phase == SAVING:
+            writers.resume(app)
         _require_lease(app, entry)
         if entry.checkpoint and entry.phase in journal.UNSETTLED:
             data_phases.return_data(app, entry, entry.checkpoint)
@@ -305,14 +316,14 @@ def receive(version: AppVersion, options: ReleaseOptions) -> list[str]:
         with app.locked(BACKUP_LOCK):
             if previous:
                 app.stop(previous)
-            if draft and draft.kind == POOL:
-                store.save(app, draft)
+            if draft and draft.checkpoint.kind == POOL:
+                draft.save(Writers(app))
                 data_phases.rewind(app, entry, source)
                 _write_version(version)
                 journal.close(app.name)
                 store.delete(app, source)
             else:
-                replace(entry, checkpoint=draft, source=source).enter(SETTING_ASIDE)
+                replace(entry, checkpoint=draft.checkpoint if draft else None, source=source).enter(SETTING_ASIDE)
         finish_renames(app)
         return store.describe_kept(app, options.release)
 
@@ -421,7 +432,7 @@ def _require_source(app: App, version: AppVersion, options: ReleaseOptions) -> C
         is_staged = checkpoint.reason != INCOMING or os.path.lexists(checkpoint.place_of(tree.path))
         if not is_staged or tree not in common([tree], checkpoint.trees):
             raise Failure(f"that data of {app.name} lacks {tree.path}", "run the same command again")
-    source = replace(checkpoint, trees=options.trees)
+    source = replace(store.uploaded(app, checkpoint), trees=options.trees)
     store.require(app, source)
     return source
 
@@ -430,17 +441,21 @@ def _other_writer(app: App) -> Failure:
     return Failure(f"another version has written that data of {app.name}", f"see `rpiomega history {app.name}`")
 
 
-def _prepare_checkpoint(app: App, writer: str, options: ReleaseOptions, source: Checkpoint | None) -> Checkpoint | None:
+def _prepare_checkpoint(
+    app: App, writer: str, options: ReleaseOptions, source: Checkpoint | None
+) -> store.Draft | None:
     """Return the draft for the present data, which the version with the ID `writer` has written."""
     if not options.checkpoint:
         return None
     if options.checkpoint == ASIDE:
-        return data_phases.create_aside(app, RESTORE, options.trees, writer, options.release)
+        return store.Draft(app, data_phases.create_aside(app, RESTORE, options.trees, writer, options.release))
     reason = UPDATE
     if source:
         reason = RESTORE if source.kind == ASIDE else ROLLBACK
     job.waiting(f"saving the data of {app.name}")
-    return store.prepare(app, store.create(app, options.checkpoint, reason, options.trees, writer, options.release))
+    draft = store.Draft(app, store.create(app, options.checkpoint, reason, options.trees, writer, options.release))
+    draft.prepare()
+    return draft
 
 
 def _require_lease(app: App, entry: ReleaseJournal) -> None:

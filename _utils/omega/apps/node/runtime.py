@@ -54,6 +54,7 @@ STATE_FILE = ".rpiomega.json"  # in the app's folder
 # the supervisor may get its SIGTERM last.
 SHUTDOWN_SKEW = 5.0
 STOP_TIME = 600.0
+DEFAULT_RETRIES = 3  # of Docker's health checks
 BACKUP_LOCK = "backup"  # for `App.locked`: a backup holds it while it reads the app's data
 
 
@@ -240,9 +241,9 @@ class App:
         """Return whether a start or a command is in progress, or the supervisor waits to try its start again."""
         return self.is_locked() or os.path.exists(self.error_file)
 
-    def is_lock_wanted(self) -> bool:
-        """Return whether a process waits for the app's lock."""
-        return files.locked(f"{self.runtime}/lock.wanted")
+    def is_lock_wanted(self, name: str = "lock") -> bool:
+        """Return whether a process waits in `locked`."""
+        return files.locked(f"{self.runtime}/{name}.wanted")
 
     def is_supervised(self) -> bool:
         """Return whether a supervisor of the app runs on this node."""
@@ -391,6 +392,7 @@ class App:
         """Run `compose up` for {service: the ID of its image}, under the tags: see `omega.apps.node.images.tags`."""
         # --no-deps keeps the order among the named services, and does not run a finished job again.
         arguments = ["--no-deps", "--no-build", "--remove-orphans", *image_ids]
+        version = _without_waiting_for(version, self._healthy_since_pause(version))
         service_tags = {name: tag for name, tag in tags.of_services(version).items() if name in image_ids}
         if not service_tags:
             self.compose(version, "up", "--detach", *arguments)
@@ -401,6 +403,18 @@ class App:
         self._require_images({name: image_ids[name] for name in service_tags})
         # Without the tags' locks, because this waits for jobs and health checks.
         self.compose(tagged, "up", "--detach", "--no-recreate", *arguments)
+
+    def _healthy_since_pause(self, version: AppVersion) -> list[str]:
+        """Return the services that keep their containers, and only count as unhealthy because they were paused."""
+        names = []
+        for container in self.containers():
+            name = container["Labels"][SERVICE_LABEL]
+            if name not in version.services or "(unhealthy)" not in container["Status"]:
+                continue
+            is_kept = container["Labels"].get(DEFINITION_LABEL) == version.services[name]["labels"][DEFINITION_LABEL]
+            if is_kept and _health(container) == RUNNING:
+                names.append(name)
+        return names
 
     def _require_images(self, image_ids: dict[str, str]) -> None:
         """Remove the containers that differ from {service: image ID}, and then raise: `docker pull` takes no lock."""
@@ -647,13 +661,36 @@ def _service_state(container: dict[str, Any]) -> ServiceState:
         for port in container["Ports"] or []
         if port.get("PublicPort")
     }
-    status = container["Status"]
-    # A backup pauses containers, and Docker then reports them as unhealthy until the next probe.
-    if container["State"] == "paused" or (container["State"] == "running" and "(unhealthy)" not in status):
-        return ServiceState(STARTING if "(health: starting)" in status else RUNNING, ports=sorted(ports))
-    if container["State"] == "running":
-        return ServiceState(UNHEALTHY, "its health check fails", ports=sorted(ports))
+    health = _health(container)
+    if container["State"] in ("paused", "running"):
+        error = "its health check fails" if health == UNHEALTHY else ""
+        return ServiceState(health, error, ports=sorted(ports))
     return _state_without_process(container)
+
+
+def _health(container: dict[str, Any]) -> str:
+    """Return RUNNING, STARTING or UNHEALTHY. After a pause, Docker reports the last until the next probe."""
+    if "(health: starting)" in container["Status"]:
+        return STARTING
+    if container["State"] != "running" or "(unhealthy)" not in container["Status"]:
+        return RUNNING
+    details = engine("GET", f"/containers/{container['Id']}/json") or {}
+    health = details.get("State", {}).get("Health")
+    retries = (details.get("Config", {}).get("Healthcheck") or {}).get("Retries") or DEFAULT_RETRIES
+    if not health or health["FailingStreak"] >= retries:
+        return UNHEALTHY
+    return RUNNING if any(probe["ExitCode"] == 0 for probe in health["Log"] or ()) else STARTING
+
+
+def _without_waiting_for(version: AppVersion, healthy: Collection[str]) -> AppVersion:
+    """Return a version whose services need only the start of these, which Compose would take for unhealthy."""
+    services = {}
+    for name, service in version.services.items():
+        dependencies = service.get("depends_on", {})
+        paused = dependencies.keys() & set(healthy)
+        started = {other: {**dependencies[other], "condition": "service_started"} for other in paused}
+        services[name] = {**service, "depends_on": dependencies | started} if started else service
+    return replace(version, compose={**version.compose, "services": services})
 
 
 def _state_without_process(container: dict[str, Any]) -> ServiceState:

@@ -17,7 +17,7 @@ from rpiomega.node.board import Board
 from rpiomega.node.errors import StepError
 from rpiomega.node.step import Diff, Step
 
-PROGRESS_KEYS = ("what", "group", "percent", "bytes_done", "bytes_total")
+PROGRESS_KEYS = ("what", "group", "percent", "bytes_done", "bytes_total", "rate")
 FOLLOW_TIMEOUT = 3 * 86400.0  # the first backup of a large node over a slow line takes more than a day
 
 

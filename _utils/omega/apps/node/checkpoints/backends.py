@@ -9,28 +9,32 @@ from __future__ import annotations
 
 import abc
 import contextlib
+import errno
 import fcntl
+import itertools
 import os
 import re
 import stat
 import time
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from omega.apps import naming
+from omega.apps import naming, shadow, shadow_upload
 from omega.apps.node import replicas
 from omega.apps.node.checkpoints import aside, scope, snapshots
-from omega.apps.node.checkpoints.model import ASIDE, BACKUP, COPY, FAILED, POOL, Checkpoint
+from omega.apps.node.checkpoints.model import ASIDE, BACKUP, COPY, FAILED, POOL, UPDATE, Checkpoint
+from omega.apps.node.checkpoints.writers import Writers
 from omega.apps.node.runtime import App
 from omega.apps.node.transfer import rsync
+from omega.apps.shadow import FICLONE, Base, ShadowCopy, ShadowError
 from omega.apps.trees import Tree
-from omega.core import files, layout, process, units
+from omega.core import files, job, layout, process, units
 from omega.core.errors import Failure
 from omega.core.service_data import within
 from omega.repository import restic
 
 RESERVE = 500_000_000  # bytes that copies leave free
 CLOCK_SLACK = 0.05  # seconds by which file timestamps may lag behind the system clock
-FICLONE = 0x40049409  # linux/fs.h
 
 
 class Backend(abc.ABC):
@@ -38,18 +42,44 @@ class Backend(abc.ABC):
 
     def __init__(self, app: App) -> None:
         self.app = app
+        self._copy: ShadowCopy | None = None
 
     def problem(self, trees: list[Tree]) -> str:
         """Return why these trees cannot be saved here now, or ""."""
         return ""
 
-    def prepare(self, draft: Checkpoint) -> Checkpoint:
-        """While the app still runs, do as much of `save` as possible. Return the draft for that call."""
-        return draft
+    def prepare(self, draft: Checkpoint) -> None:
+        """While the app still runs, do as much of `save` as possible. This object remembers it."""
+        return
 
     @abc.abstractmethod
-    def save(self, draft: Checkpoint) -> Checkpoint:
-        """Save the data of the stopped app, and return the checkpoint with its `location`."""
+    def save(self, draft: Checkpoint, writers: Writers) -> Checkpoint:
+        """Save the data at one instant, and return the checkpoint with its `location`."""
+
+    def upload(self, checkpoint: Checkpoint) -> Checkpoint:
+        """Return a checkpoint that `is_pending` after its upload, and any other as it is."""
+        return checkpoint
+
+    def discard_local(self, checkpoint: Checkpoint) -> None:
+        """Delete what only `upload` has needed."""
+        return
+
+    def _directory(self, checkpoint: Checkpoint) -> str:
+        return f"{os.path.realpath(naming.kept_of(self.app.name))}/{checkpoint.id}"
+
+    def _shadow_copy(self, draft: Checkpoint, folder: str, bases: Sequence[Base] = ()) -> ShadowCopy:
+        """Return a copy in which each file has its full path, after its first passes."""
+        os.makedirs(folder, 0o700, exist_ok=True)
+        excluded = {path for tree in draft.trees for path in tree.excluded_paths}
+        places = {tree.path: folder + tree.path for tree in _existing(draft.trees)}
+        copy = ShadowCopy(places, excluded.__contains__, bases, self._stop_if_cancelled)
+        copy.catch_up()
+        shadow.flush([folder])  # so that little is left to write while the app is down
+        return copy
+
+    def _stop_if_cancelled(self, _: object) -> None:
+        if job.disconnected():
+            self.app.sleep(0)  # raises, unless this is a rollback
 
     def require(self, checkpoint: Checkpoint) -> None:
         """Raise Failure unless a checkpoint can be read now."""
@@ -129,31 +159,17 @@ class LocalCopy(Backend):
     def problem(self, trees: list[Tree]) -> str:
         return lack_of_space(self.app, trees, copies=2)  # the second for a version that fails
 
-    def prepare(self, draft: Checkpoint) -> Checkpoint:
-        rsync.install_packages()
-        os.sync()  # from now on, a write to a mapped page changes the file's ctime: see `transfer.tree.changes`
-        for tree in _existing(draft.trees):
-            copy = self._create_place(draft, tree)
-            command = _rsync(tree.path, copy, tree)
-            if os.path.isdir(tree.path):  # the running app could replace a directory with a link to the node's files
-                sandbox = rsync.sandbox(copy, writable=True, source=tree.path)
-                command = [*sandbox, *_rsync(rsync.SOURCE, rsync.DATA, tree)]
-            self.app.run(command, "the copy of its data")  # files may vanish; `save` meets any other error again
-        os.sync()
-        return draft
+    def prepare(self, draft: Checkpoint) -> None:
+        rsync.install_packages()  # for the way back
+        self._copy = self._shadow_copy(draft, self._directory(draft))
 
-    def save(self, draft: Checkpoint) -> Checkpoint:
+    def save(self, draft: Checkpoint, writers: Writers) -> Checkpoint:
         if draft.reason == FAILED and (problem := lack_of_space(self.app, draft.trees, copies=1)):
             raise Failure(problem)
-        for tree in _existing(draft.trees):
-            copy = self._create_place(draft, tree)
-            changed = {self._directory(draft) + path for path in changed_files(tree, draft.created)}
-            for path, status in Tree(copy).files():  # unlike a path of the original, this follows no link in the copy
-                if path in changed and stat.S_ISREG(status.st_mode):
-                    _invalidate(path)
-            self._run(_rsync(tree.path, copy, tree, "--delete-before"), "the copy of its data")
-        self._run(["sync", "--file-system", self._directory(draft)], "the disk")
         folder = self._directory(draft)
+        copy = self._copy or self._shadow_copy(draft, folder)
+        copy.complete(writers.held)
+        shadow.flush([folder])
         return replace(draft, location=folder, folders={tree.path: folder for tree in draft.trees})
 
     def delete(self, checkpoint: Checkpoint) -> None:
@@ -161,19 +177,12 @@ class LocalCopy(Backend):
             aside.require_no_link(folder)
             files.remove_tree_atomically(folder)  # half of a copy must not pass for a checkpoint
 
-    def _directory(self, checkpoint: Checkpoint) -> str:
-        return f"{os.path.realpath(naming.kept_of(self.app.name))}/{checkpoint.id}"
-
-    def _create_place(self, draft: Checkpoint, tree: Tree) -> str:
-        copy = self._directory(draft) + tree.path
-        os.makedirs(copy if os.path.isdir(tree.path) else os.path.dirname(copy), exist_ok=True)
-        return copy
-
 
 class PoolSnapshot(Backend):
     """A btrfs snapshot of a replicated app, all of whose data is in its folder."""
 
-    def save(self, draft: Checkpoint) -> Checkpoint:
+    def save(self, draft: Checkpoint, writers: Writers) -> Checkpoint:
+        writers.stop_replaced()
         self._run(["btrfs", "subvolume", "snapshot", "-r", self._live(), self._path(draft)], "btrfs")
         return replace(draft, location=self._path(draft))
 
@@ -206,7 +215,14 @@ class PoolSnapshot(Backend):
 
 
 class BackupSnapshot(Backend):
-    """A snapshot in the node's restic repository."""
+    """
+    A snapshot in the node's restic repository.
+
+    That of an update is a shadow copy at first, which `upload` saves once the new version runs. Any other may become
+    the only copy of a write, so it is uploaded at once.
+    """
+
+    _base: Base | None = None
 
     def problem(self, trees: list[Tree]) -> str:
         if not os.path.exists(layout.BACKUP_SETTINGS):
@@ -220,13 +236,57 @@ class BackupSnapshot(Backend):
             return f"the node's backups are unavailable ({error})"
         return ""
 
-    def prepare(self, draft: Checkpoint) -> Checkpoint:
-        # `sleep` raises if the command is gone.
-        return replace(draft, snapshot=snapshots.prepare(restic.node_repository(), draft, lambda _: self.app.sleep(0)))
+    def prepare(self, draft: Checkpoint) -> None:
+        if not _is_small(draft.trees):
+            self._base = snapshots.precopy(restic.node_repository(), draft, self._stop_if_cancelled)
+        if draft.reason == UPDATE:
+            with self._unless_full(draft):
+                self._copy = self._shadow_copy(draft, self._files(draft), [self._base] if self._base else [])
 
-    def save(self, draft: Checkpoint) -> Checkpoint:
-        snapshot = snapshots.save(restic.node_repository(), draft)
-        return replace(draft, snapshot=snapshot, location=f"snapshot id:{snapshot[:8]} of the node's backups")
+    def save(self, draft: Checkpoint, writers: Writers) -> Checkpoint:
+        if copy := self._copy:
+            with self._unless_full(draft):
+                copy.complete(writers.held)
+                base = self._base.snapshot if self._base else ""
+                files.write(self._note(draft), f"{copy.placeholders} {base}", 0o600)
+                shadow.flush([self._directory(draft)])
+                return replace(draft, location="the node's backups, after its upload")
+        writers.stop_all()
+        return _with_snapshot(draft, snapshots.save(restic.node_repository(), draft))
+
+    def upload(self, checkpoint: Checkpoint) -> Checkpoint:
+        if not checkpoint.is_pending:
+            return checkpoint
+        note = files.read(self._note(checkpoint))
+        if not note:
+            raise Failure(f"{self._note(checkpoint)} is missing", f"rpiomega restore app {self.app.name}")
+        count, _, base = note.partition(" ")
+        places = {tree.path: self._files(checkpoint) + tree.path for tree in checkpoint.trees}
+        places = {path: place for path, place in places.items() if os.path.lexists(place)}
+        repository = restic.node_repository()
+        restic.unlock(repository)
+        return _with_snapshot(checkpoint, snapshots.upload(repository, checkpoint, places, base, int(count)))
+
+    def discard_local(self, checkpoint: Checkpoint) -> None:
+        files.remove_tree(self._directory(checkpoint))
+
+    @contextlib.contextmanager
+    def _unless_full(self, draft: Checkpoint) -> Iterator[None]:
+        """Give the shadow copy up if the node has no room for it. The app then stays down for the upload."""
+        try:
+            yield
+        except (ShadowError, OSError) as error:
+            if isinstance(error, OSError) and error.errno not in (errno.ENOSPC, errno.EDQUOT, errno.ENOTSUP):
+                raise
+            self._copy = None
+            self.discard_local(draft)
+
+    def _files(self, checkpoint: Checkpoint) -> str:
+        return f"{self._directory(checkpoint)}/files"
+
+    def _note(self, checkpoint: Checkpoint) -> str:
+        """The file with the number of the shadow copy's placeholders, and the ID of their snapshot."""
+        return f"{self._directory(checkpoint)}/base"
 
     def require(self, checkpoint: Checkpoint) -> None:
         snapshots.require(restic.node_repository(), checkpoint.snapshot)
@@ -239,7 +299,8 @@ class BackupSnapshot(Backend):
 
     def delete(self, checkpoint: Checkpoint) -> None:
         """A node cannot delete its snapshots, so ask the master to: see `omega.backup.retention`."""
-        if not checkpoint.location or not os.path.exists(layout.BACKUP_SETTINGS):
+        self.discard_local(checkpoint)
+        if not checkpoint.snapshot or not os.path.exists(layout.BACKUP_SETTINGS):
             return
         try:
             snapshots.mark_deleted(restic.node_repository(), checkpoint)
@@ -264,13 +325,22 @@ def lack_of_space(app: App, trees: list[Tree], copies: int) -> str:
     return ""
 
 
-def _rsync(source: str, target: str, tree: Tree, *more_options: str) -> list[str]:
+def _is_small(trees: list[Tree]) -> bool:
+    sizes = (status.st_size for tree in trees for _, status in tree.files())
+    return all(shadow_upload.is_small(*totals) for totals in enumerate(itertools.accumulate(sizes), 1))
+
+
+def _with_snapshot(checkpoint: Checkpoint, snapshot: str) -> Checkpoint:
+    return replace(checkpoint, snapshot=snapshot, location=f"snapshot id:{snapshot[:8]} of the node's backups")
+
+
+def _rsync(source: str, target: str, tree: Tree) -> list[str]:
     """Return the command that copies `source` over `target`, without the excluded paths of a tree."""
     options = [*rsync.OPTIONS, "--inplace", "--no-whole-file", "--sparse"]
     if os.path.isfile(source):
         return ["rsync", *options, source, target]
     excludes = map(rsync.exclude_option, tree.excluded)
-    return ["rsync", *options, *more_options, *excludes, f"{source}/", f"{target}/"]
+    return ["rsync", *options, *excludes, f"{source}/", f"{target}/"]
 
 
 def _clone_if_changed(source: str, status: os.stat_result, target: str) -> None:

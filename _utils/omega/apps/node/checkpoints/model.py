@@ -63,7 +63,7 @@ class Checkpoint:
     :param trees: named without links. None spans two file systems
     :param location: where the owner finds the files; "" for a draft, whose data is incomplete
     :param release: the `HistoryEntry.time` of the release that has saved it
-    :param snapshot: restic's ID, for the kind BACKUP
+    :param snapshot: restic's ID, for the kind BACKUP, unless it `is_pending`
     :param mount_points: those above the `trees` when they were saved
     :param folders: {path of a tree: the directory that has it under its full path}, for the kinds COPY and ASIDE
     :param counts: {path of a tree: the number of its files}, for DISPLACED
@@ -94,6 +94,11 @@ class Checkpoint:
     def record(self) -> str:
         """The file with these fields, on its node."""
         return f"{naming.kept_of(self.app)}/{self.id}.json"
+
+    @property
+    def is_pending(self) -> bool:
+        """Whether it belongs in the backups, but is still a shadow copy on its node."""
+        return self.kind == BACKUP and bool(self.location) and not self.snapshot
 
     @property
     def expires(self) -> Optional[float]:

@@ -114,7 +114,7 @@ def _with_place(proposal: Proposal, old: AppVersion, new: AppVersion) -> Proposa
     if old.replicate and new.replicate and all(within(tree.path, folder) for tree in proposal.trees):
         return replace(proposal, kind=POOL)
     problems = []
-    # While the household's DNS server is stopped, the node may not find its bucket.
+    # If the household's DNS server fails, the node may not find its bucket for the rollback.
     order = (COPY, BACKUP) if _may_serve_dns(old) else (BACKUP, COPY)
     for kind in order:
         problem = backends.BY_KIND[kind](app).problem(proposal.trees)

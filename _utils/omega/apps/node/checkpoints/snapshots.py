@@ -10,18 +10,19 @@ from __future__ import annotations
 import itertools
 import os
 import stat
-from collections.abc import Callable, Iterable, Iterator
-from dataclasses import replace
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
+from omega.apps import shadow_upload
 from omega.apps.node.checkpoints.model import Checkpoint
+from omega.apps.shadow import Base
 from omega.apps.trees import Tree, outermost
 from omega.core import units
 from omega.core.errors import Failure
 from omega.core.service_data import within
-from omega.repository import disk_health, manifest, restic
+from omega.repository import disk_health, restic
 from omega.repository.backup_targets import DISK
-from omega.repository.catalog import CHECKPOINT_TAG, DELETED_TAG, EXPIRING_TAG, PRECOPY_TAG, time_of
+from omega.repository.catalog import CHECKPOINT_TAG, DELETED_TAG, EXPIRING_TAG
 from omega.repository.errors import ResticError
 from omega.repository.restic import Repository, escape_pattern
 
@@ -32,25 +33,32 @@ _SPECIAL_BITS = {1 << 23: stat.S_ISUID, 1 << 22: stat.S_ISGID, 1 << 20: stat.S_I
 _FILE_TYPES = {"dir": stat.S_IFDIR, "file": stat.S_IFREG, "symlink": stat.S_IFLNK, "fifo": stat.S_IFIFO}
 
 
-def prepare(repository: Repository, draft: Checkpoint, on_status: Callable[[Any], object]) -> str:
-    """Upload the data of the running app, and return the ID of that inconsistent snapshot. `on_status` may raise."""
+def precopy(repository: Repository, draft: Checkpoint, on_status: Callable[[Any], object]) -> Base:
+    """Upload the data of the running app. `on_status` may raise."""
     restic.unlock(repository)
-    try:
-        return _upload(repository, _with_parent(repository, draft), ["--tag", PRECOPY_TAG], on_status)
-    except ResticError as error:
-        if error.kind != "unreadable":  # the app has deleted a file meanwhile
-            raise
-        return _snapshot_id(error.events)
+    paths, patterns = _selection(draft)
+    parent = shadow_upload.live_parent(restic.snapshots(repository, lock=False), paths)
+    flushed = shadow_upload.prepare_reread(paths, patterns, [parent])
+    options = ["--tag", EXPIRING_TAG]  # it stays for as long as `upload` may need it
+    watch = _watcher(repository, on_status)
+    return shadow_upload.precopy(repository, outermost(paths), patterns, parent, options, watch, flushed)[0]
 
 
 def save(repository: Repository, draft: Checkpoint) -> str:
-    """Upload what has changed since the draft's snapshot, and return the ID of the new one."""
+    """Upload the data of the stopped app, and return the ID of the snapshot."""
     require_space(repository, draft)
-    tags = ["--tag", CHECKPOINT_TAG]
-    if draft.expires:
-        tags += ["--tag", EXPIRING_TAG]
-    # The app is down, so this does not wait for the end of a prune.
-    return _upload(repository, draft, [*tags, "--retry-lock", "10s"])
+    paths, patterns = _selection(draft)
+    parent = shadow_upload.live_parent(restic.snapshots(repository, lock=False), paths)
+    shadow_upload.prepare_reread(paths, patterns, [parent])
+    command = ["backup", *_options(draft), *_arguments(draft, parent["id"] if parent else "")]
+    return shadow_upload.snapshot_id(shadow_upload.summary_of(restic.run(repository, command, _watcher(repository))))
+
+
+def upload(repository: Repository, checkpoint: Checkpoint, places: Mapping[str, str], base: str, count: int) -> str:
+    """Upload a shadow copy with so many placeholders of the snapshot `base`, and return the ID of the new snapshot."""
+    arguments = [*_options(checkpoint), *shadow_upload.selection(outermost(places), (), base)]
+    with shadow_upload.in_place(places):
+        return shadow_upload.snapshot_id(shadow_upload.upload(repository, arguments, count, _watcher(repository)))
 
 
 def mark_deleted(repository: Repository, checkpoint: Checkpoint) -> None:
@@ -67,9 +75,9 @@ def require_space(repository: Repository, draft: Checkpoint) -> None:
     if all(total < spare for total in totals):
         return
     # The repository may have most of it already.
-    if not draft.snapshot:
-        draft = _with_parent(repository, draft)
-    events = restic.run(repository, ["backup", "--dry-run", "--no-lock", *_arguments(draft)])
+    parent = shadow_upload.live_parent(restic.snapshots(repository, lock=False), _selection(draft)[0])
+    arguments = _arguments(draft, parent["id"] if parent else "")
+    events = restic.run(repository, ["backup", "--dry-run", "--no-lock", *arguments])
     needed = sum(event.get("data_added_packed", 0) for event in events)
     if needed >= spare:
         cause = f"it needs {units.size(needed)} of the backup disk, which can spare {units.size(spare)}"
@@ -130,19 +138,14 @@ def _restore_attributes(path: str, entry: dict[str, Any]) -> None:
     os.chmod(path, mode & 0o777 | special)
 
 
-def _with_parent(repository: Repository, draft: Checkpoint) -> Checkpoint:
-    # With the last backup as its parent, restic reads only the files that have changed since.
-    paths = {tree.path for tree in draft.trees}
-    newest_first = reversed(restic.snapshots(repository, lock=False))
-    parent = max(newest_first, key=lambda snapshot: len(paths.intersection(snapshot["paths"])), default=None)
-    if parent:
-        draft = replace(draft, snapshot=parent["id"], created=time_of(parent))
-    return draft
+def _options(checkpoint: Checkpoint) -> list[str]:
+    tags = ["--tag", CHECKPOINT_TAG]
+    if checkpoint.expires:
+        tags += ["--tag", EXPIRING_TAG]
+    return [*tags, "--retry-lock", "10s"]  # the app may be down, so this does not wait for the end of a prune
 
 
-def _upload(
-    repository: Repository, draft: Checkpoint, options: list[str], on_status: Callable[[Any], object] | None = None
-) -> str:
+def _watcher(repository: Repository, on_status: Callable[[Any], object] | None = None) -> Callable[[Any], None]:
     def watch(event: Any) -> None:
         # Others write to the disk too, and a node cannot delete what it has uploaded.
         if repository.target == DISK and not disk_health.spare_space(repository.url):
@@ -150,16 +153,12 @@ def _upload(
         if on_status:
             on_status(event)
 
-    if draft.snapshot:
-        paths, patterns = _selection(draft)
-        manifest.touch_recent(paths, draft.created, patterns)
-    return _snapshot_id(restic.run(repository, ["backup", *options, *_arguments(draft)], watch))
+    return watch
 
 
-def _arguments(draft: Checkpoint) -> list[str]:
+def _arguments(draft: Checkpoint, parent: str) -> list[str]:
     paths, patterns = _selection(draft)
-    parent = ["--parent", draft.snapshot] if draft.snapshot else []
-    return ["--no-scan", *parent, *(f"--exclude={pattern}" for pattern in patterns), "--", *outermost(paths)]
+    return shadow_upload.selection(outermost(paths), patterns, parent)
 
 
 def _selection(draft: Checkpoint) -> tuple[list[str], list[str]]:
@@ -175,10 +174,3 @@ def _exclusions(excluded: Iterable[str], roots: list[str]) -> Iterator[str]:
             yield path
         elif path not in roots:
             yield from _exclusions([os.path.join(path, name) for name in os.listdir(path)], roots)
-
-
-def _snapshot_id(events: list[dict[str, Any]]) -> str:
-    for event in events:
-        if event.get("snapshot_id"):
-            return str(event["snapshot_id"])
-    raise Failure("restic created no snapshot", "see `rpiomega backup status`")

@@ -19,6 +19,7 @@ from omega.apps import naming
 from omega.apps.node import journal, replicas, runtime
 from omega.apps.node.checkpoints import aside, backends, scope
 from omega.apps.node.checkpoints.model import ASIDE, BACKUP, DISPLACED, INCOMING, POOL, UPDATE, Checkpoint
+from omega.apps.node.checkpoints.writers import Writers
 from omega.apps.node.runtime import App
 from omega.apps.trees import Tree
 from omega.core import events, files, formats, layout, mounts, schema
@@ -99,15 +100,38 @@ def _create_folders(draft: Checkpoint, leaving: Collection[str] = ()) -> Checkpo
     return checkpoint
 
 
-def prepare(app: App, draft: Checkpoint) -> Checkpoint:
-    """Copy most of the data while the app still runs, and return the draft for `save`."""
-    return _backend(app, draft).prepare(draft)
+class Draft:
+    """A result of `create` that is about to get its data."""
+
+    def __init__(self, app: App, checkpoint: Checkpoint) -> None:
+        self.checkpoint = checkpoint
+        self._backend = _backend(app, checkpoint)
+
+    def prepare(self) -> None:
+        """Copy most of the data while the app still runs."""
+        self._backend.prepare(self.checkpoint)
+
+    def save(self, writers: Writers) -> Checkpoint:
+        """Copy the data durably, at an instant at which the writers are still."""
+        writers.stop_replaced()
+        created = time.time()  # the services that keep running write again soon after
+        saved = self._backend.save(self.checkpoint, writers)
+        return write(replace(saved, created=created))
 
 
 def save(app: App, draft: Checkpoint) -> Checkpoint:
     """Copy the data of the stopped app durably."""
-    saved = _backend(app, draft).save(draft)
-    return write(replace(saved, created=time.time()))
+    return Draft(app, draft).save(Writers(app))
+
+
+def uploaded(app: App, checkpoint: Checkpoint) -> Checkpoint:
+    """Return a checkpoint with its snapshot. If it `is_pending`, upload it. A journal's copy may be outdated."""
+    if not checkpoint.is_pending:
+        return checkpoint
+    backend = _backend(app, checkpoint)
+    stored = write(backend.upload(find(app, checkpoint.id)))
+    backend.discard_local(stored)
+    return replace(checkpoint, snapshot=stored.snapshot, location=stored.location)
 
 
 def set_aside(app: App, checkpoint: Checkpoint) -> None:
@@ -196,6 +220,7 @@ def rewind(app: App, checkpoint: Checkpoint, release: float, keeps_folder: bool 
     :param keeps_folder: False deletes those in the app's folder, because another checkpoint has them for good
     """
     trees = current_trees(app, checkpoint)
+    checkpoint = uploaded(app, checkpoint)
     backend = _backend(app, checkpoint)
     backend.require(checkpoint)
     delete_drafts(app)
@@ -284,14 +309,16 @@ def delete_drafts(app: App) -> None:
 
 
 def prune(app: App) -> None:
-    """Unless a release is unfinished, delete the drafts and the checkpoints without a file."""
+    """Unless a release is unfinished, delete the drafts and the empty checkpoints, and upload the pending ones."""
     if journal.phase(app.name):
         return
     for checkpoint in _read(app.name):
         is_unused = is_empty(checkpoint) and checkpoint.reason != INCOMING
-        if is_unused or not _is_listed(checkpoint):
-            with contextlib.suppress(Failure, OSError):  # `expire` tries again
+        with contextlib.suppress(Failure, OSError):  # `expire` tries again
+            if is_unused or not _is_listed(checkpoint):
                 delete(app, checkpoint)
+            else:
+                _backend(app, checkpoint).discard_local(uploaded(app, checkpoint))
 
 
 def expire() -> None:
