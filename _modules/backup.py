@@ -52,7 +52,7 @@ def _consul_snapshot(folder):
 def run(groups=None):
     """Back up this node. The timer ``rpiomega-backup`` calls this function.
 
-    Depending on a volume's mode, its containers are paused while it is read. A failed group does not stop the others.
+    Depending on a volume's mode, its containers are paused for a moment. A failed group does not stop the others.
     The exit code is 1 if ``ok`` is False.
 
     :param groups: group names as shown by `plan`, as a list or comma-separated; by default, all groups

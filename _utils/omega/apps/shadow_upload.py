@@ -14,6 +14,7 @@ from datetime import datetime
 from typing import Any
 
 from omega.apps import shadow
+from omega.apps.node.checkpoints.aside import require_no_link
 from omega.apps.shadow import Base
 from omega.apps.trees import outermost
 from omega.core import layout
@@ -26,8 +27,7 @@ from omega.repository.restic import Repository
 # Less than this is copied whole, which takes less time than two more runs of restic.
 SMALL_SIZE = 16_000_000  # bytes
 SMALL_COUNT = 2000  # files
-# What restic needs of the node, and a copy may lack.
-_NEEDED = (layout.BACKUP_CONFIG, "/var/cache/rpiomega", "/usr/local/bin", "/etc/ssl")
+_NEEDED = (layout.BACKUP_CONFIG, "/var/cache/rpiomega")  # by restic; no backup has them, so a copy would hide them
 
 Events = list[dict[str, Any]]
 OnStatus = Callable[[dict[str, Any]], Any]
@@ -101,9 +101,10 @@ def in_place(places: Mapping[str, str]) -> Iterator[None]:
     binds = {root: places[root] for root in outermost(places)}
     for path in filter(os.path.isdir, _NEEDED):
         for root in [root for root in binds if root != path and within(path, root)]:
-            if not os.path.isdir(mount_point := binds[root] + path.removeprefix(root)):
-                os.makedirs(mount_point)
-                binds[path] = path
+            mount_point = binds[root] + path.removeprefix(root)
+            require_no_link(mount_point)
+            os.makedirs(mount_point, exist_ok=True)
+            binds[path] = path
     with confinement.private_binds(binds):
         yield
 

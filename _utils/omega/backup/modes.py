@@ -22,7 +22,7 @@ def mode_of(
     volume: Volume, users: tuple[Container, ...], facts: BackupFacts, settings: BackupSettings
 ) -> tuple[str, tuple[str, ...]]:
     """Return (mode, warnings) for a volume that the containers `users` mount."""
-    mode, warnings = _requested_mode(volume, users, settings)
+    mode, warnings = _requested_mode(volume, users, facts, settings)
     inherited = not (is_anonymous(volume.name) or _has_own_mode(volume, settings))
     if inherited and not users and volume.name in facts.read_only:
         return "hot", warnings  # only people write there
@@ -32,8 +32,6 @@ def mode_of(
         return DEFAULT_MODE, (warning,) if mode == "dump" else ()
     if inherited and mode != "no" and is_labelled_shared(volume, users):
         return "hot", warnings  # no pause stops the others who write there, and no dump contains it
-    if inherited and volume_path(volume) in facts.libraries and not any(LABEL in item.labels for item in users):
-        return "hot", warnings  # its files are written once; its group follows that of the database that names them
     if mode != "dump" or not inherited or not _has_other_folder(volume, users, facts, settings):
         return mode, warnings
     # The dumped container has several mounts, any of which may be the database.
@@ -101,7 +99,7 @@ def managed_by_rpiomega(users: tuple[Container, ...]) -> bool:
 
 
 def _requested_mode(
-    volume: Volume, users: tuple[Container, ...], settings: BackupSettings
+    volume: Volume, users: tuple[Container, ...], facts: BackupFacts, settings: BackupSettings
 ) -> tuple[str, tuple[str, ...]]:
     """Return (mode, warnings) according to the site file and the labels.
 
@@ -115,6 +113,8 @@ def _requested_mode(
         requested = [(volume.labels[LABEL], f"volume {volume.name}")]
     else:
         requested = [(item.labels[LABEL], _label_source(item)) for item in users if LABEL in item.labels]
+    if not requested and volume_path(volume) in facts.libraries:
+        return "hot", ()  # its files are written once; its group follows that of the database that names them
     # A dict removes the duplicates that come from the tasks of one service.
     invalid = {request: None for request in requested if request[0] not in (*MODES, "no")}
     modes = [DEFAULT_MODE if request in invalid else request[0] for request in requested]

@@ -27,7 +27,7 @@ from omega.repository.errors import ResticError
 if TYPE_CHECKING:
     from docker import DockerClient
 
-SNAPSHOT_TIMEOUT = 600  # seconds for btrfs
+PROGRAM_TIMEOUT = 600  # seconds for btrfs and ionice
 SLOW = "slow"  # the kind of the error with which a target leaves a run: see `Target.time_left`
 
 
@@ -78,10 +78,10 @@ def save_group(context: RunContext, item: BackupGroup, targets: Sequence[Target]
         with _sources_stay(item):
             if item.mode == "hot" or context.client is None:
                 backup.save_live(item.paths)
-            elif paused_containers(item):
+            elif item.containers:
                 backup.save_shadow_copy()
             else:
-                backup.save_stopped()
+                backup.save_unused()
     return backup.outcomes
 
 
@@ -108,8 +108,8 @@ class _GroupBackup:
         _write_manifest(self.context, item, manifest.without_mapped_files(scan["sample"]), scan["counts"], extra)
         self._upload_live(paths, scan["counts"]["bytes"], _exclude_problem(self.context, item, paths, scan["counts"]))
 
-    def save_stopped(self) -> None:
-        """Save the files of containers that do not run. One that starts meanwhile fails the backup."""
+    def save_unused(self) -> None:
+        """Save files that no container mounts. One that starts meanwhile fails the backup."""
         self.save_live(self.item.paths)
         if problem := quiesce.detect_writer(self.context.client, (), self._volume_names()):
             for outcome in self.outcomes.values():
@@ -274,13 +274,13 @@ def _normal_priority() -> Iterator[None]:
     if niceness <= 0:
         yield
         return
-    process.run(["renice", "--priority", "0", "--pid", str(os.getpid())], SNAPSHOT_TIMEOUT)
-    process.run(["ionice", "--class", "best-effort", "--pid", str(os.getpid())], SNAPSHOT_TIMEOUT)
+    os.setpriority(os.PRIO_PROCESS, 0, 0)
+    process.run(["ionice", "--class", "best-effort", "--pid", str(os.getpid())], PROGRAM_TIMEOUT)
     try:
         yield
     finally:
         os.setpriority(os.PRIO_PROCESS, 0, niceness)
-        process.run(["ionice", "--class", "idle", "--pid", str(os.getpid())], SNAPSHOT_TIMEOUT)
+        process.run(["ionice", "--class", "idle", "--pid", str(os.getpid())], PROGRAM_TIMEOUT)
 
 
 @contextlib.contextmanager
@@ -337,16 +337,16 @@ def _snapshot_of(app: str, folder: str) -> Iterator[None]:
     """Show this thread and its children a snapshot in place of a replicated app's folder. Raise OSError."""
     snapshot = f"{layout.POOL}/{app}/backup"
     delete = ["btrfs", "subvolume", "delete", snapshot]
-    process.run(delete, SNAPSHOT_TIMEOUT)  # that of a killed run
+    process.run(delete, PROGRAM_TIMEOUT)  # that of a killed run
     # Writable, for `manifest.touch_recent`.
-    result = process.run(["btrfs", "subvolume", "snapshot", replicas.live_volume(app), snapshot], SNAPSHOT_TIMEOUT)
+    result = process.run(["btrfs", "subvolume", "snapshot", replicas.live_volume(app), snapshot], PROGRAM_TIMEOUT)
     if result.returncode:
         raise OSError(errno.EIO, f"cannot take a snapshot: {result.error}", folder)
     try:
         with confinement.private_binds({folder: snapshot}):
             yield
     finally:
-        process.run(delete, SNAPSHOT_TIMEOUT)
+        process.run(delete, PROGRAM_TIMEOUT)
 
 
 def _exclude_problem(context: RunContext, item: BackupGroup, paths: tuple[str, ...], counts: dict[str, int]) -> str:

@@ -3,6 +3,7 @@
 import contextlib
 import itertools
 import json
+import mmap
 import os
 import shutil
 import time
@@ -26,7 +27,7 @@ from omega.backup.groups import BackupGroup
 from omega.core import files, job, layout, rpc, service_data
 from omega.core.errors import Cancelled, Failure
 from omega.repository import restic
-from omega.repository.catalog import CHECKPOINT_TAG, DELETED_TAG, EXPIRING_TAG
+from omega.repository.catalog import CHECKPOINT_TAG, DELETED_TAG, EXPIRING_TAG, PRECOPY_TAG
 from rpiomega.health.doctor import storage as findings
 from rpiomega.node.doctor.storage import FileSystem
 
@@ -185,6 +186,34 @@ def test_a_checkpoint_whose_upload_has_failed_still_returns(node, monkeypatch):
     assert kept_of(UPDATE)[0].is_pending
     assert not update("old", checkpoint=BACKUP, restore=checkpoint).error
     assert node.journal == ["db", "old", "db", "old"]
+
+
+def test_what_a_paused_service_goes_on_writing_through_mmap_is_rewound_too(node, monkeypatch):
+    update("old")
+    shm = node.folder / "volumes/db/shm"
+    shm.write_bytes(bytes(4096))
+    with shm.open("r+b") as file, mmap.mmap(file.fileno(), 0) as mapped:
+        mapped[0] = 1
+        monkeypatch.setattr(backends, "CLOCK_SLACK", 0)
+        checkpoint = update("new").checkpoint
+        mapped[0] = 2
+    release.roll_back(version_of("old"), [], 0, checkpoint)
+    assert shm.read_bytes()[0] == 1
+
+
+def test_compose_does_not_wait_for_a_health_check_that_only_a_pause_has_failed(node, monkeypatch):
+    depends_on = {"depends_on": {"db": {"condition": "service_healthy"}}}
+    activate(version_of("old", service=depends_on))
+    node.containers["db"]["Status"] = "Up (unhealthy)"
+    node.containers["db"]["details"]["Health"] = {"FailingStreak": 0, "Log": [{"ExitCode": 0}]}
+    conditions = []
+
+    def compose(app, version, *arguments):
+        conditions.append(version.services["web"]["depends_on"]["db"]["condition"])
+
+    monkeypatch.setattr(App, "compose", compose)
+    node.app.start(version_of("new", service=depends_on))
+    assert set(conditions) == {"service_started"}
 
 
 def test_a_killed_update_does_not_leave_a_service_paused(node):
@@ -392,6 +421,16 @@ def test_an_edit_that_a_rewind_has_replaced_stays_until_the_owner_deletes_it(nod
 def test_the_master_forgets_a_checkpoint_only_after_its_node(tags, age, expired):
     snapshots = [{"id": str(number), "time": "1970-01-01T00:00:00Z", "tags": item} for number, item in enumerate(tags)]
     assert retention.plan(snapshots, {"daily": 1}, age) == ([["forget", *expired]] if expired else [])
+
+
+def test_the_master_keeps_the_precopies_that_a_backup_or_a_checkpoint_may_need():
+    tags = {"superseded": [], "of a checkpoint": [EXPIRING_TAG], "newest": []}
+    snapshots = [
+        {"id": name, "time": f"1970-01-01T00:00:0{second}Z", "paths": ["/data"], "tags": [PRECOPY_TAG, *tags[name]]}
+        for second, name in enumerate(tags)
+    ]
+    assert retention.stale_precopies(snapshots, LIFETIME) == ["superseded"]
+    assert retention.stale_precopies(snapshots, 2 * LIFETIME) == list(tags)
 
 
 def test_status_names_the_kept_data_on_a_full_disk(node):

@@ -218,3 +218,11 @@ def test_check_raises_the_errors_of_the_nodes_that_failed(tmp_path, stopped):
     assert {name: (error.step, error.message) for name, error in failure.errors.items()} == {
         "a": ("hostname", "no space")
     }
+
+
+@pytest.mark.parametrize(
+    ("total", "rate", "text"),
+    [(9e9, 2e6, "3.0 GB of 9.0 GB, 2.0 MB/s, 50 min left"), (0, 2e6, "3.0 GB, 2.0 MB/s"), (9e9, 0, "")],
+)
+def test_a_long_copy_shows_its_bytes_its_rate_and_the_time_left(total, rate, text):
+    assert titles.amounts({"bytes_done": 3e9, "bytes_total": total, "rate": rate}) == text

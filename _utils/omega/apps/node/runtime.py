@@ -392,7 +392,8 @@ class App:
         """Run `compose up` for {service: the ID of its image}, under the tags: see `omega.apps.node.images.tags`."""
         # --no-deps keeps the order among the named services, and does not run a finished job again.
         arguments = ["--no-deps", "--no-build", "--remove-orphans", *image_ids]
-        version = _without_waiting_for(version, self._healthy_since_pause(version))
+        if healthy := self._healthy_since_pause(version):
+            version = _without_waiting_for(version, healthy)
         service_tags = {name: tag for name, tag in tags.of_services(version).items() if name in image_ids}
         if not service_tags:
             self.compose(version, "up", "--detach", *arguments)

@@ -28,12 +28,13 @@ from omega.apps.node.runtime import App
 from omega.apps.node.transfer import rsync
 from omega.apps.shadow import FICLONE, Base, ShadowCopy, ShadowError
 from omega.apps.trees import Tree
-from omega.core import files, job, layout, process, units
+from omega.core import files, layout, process, units
 from omega.core.errors import Failure
 from omega.core.service_data import within
-from omega.repository import restic
+from omega.repository import manifest, restic
 
 RESERVE = 500_000_000  # bytes that copies leave free
+CHECK_INTERVAL = 0.5  # seconds between two checks whether a copy is still wanted
 CLOCK_SLACK = 0.05  # seconds by which file timestamps may lag behind the system clock
 
 
@@ -43,6 +44,7 @@ class Backend(abc.ABC):
     def __init__(self, app: App) -> None:
         self.app = app
         self._copy: ShadowCopy | None = None
+        self._next_check = time.monotonic() + CHECK_INTERVAL
 
     def problem(self, trees: list[Tree]) -> str:
         """Return why these trees cannot be saved here now, or ""."""
@@ -78,8 +80,9 @@ class Backend(abc.ABC):
         return copy
 
     def _stop_if_cancelled(self, _: object) -> None:
-        if job.disconnected():
-            self.app.sleep(0)  # raises, unless this is a rollback
+        if time.monotonic() > self._next_check:
+            self._next_check = time.monotonic() + CHECK_INTERVAL
+            self.app.sleep(0)  # raises if the command is gone
 
     def require(self, checkpoint: Checkpoint) -> None:
         """Raise Failure unless a checkpoint can be read now."""
@@ -119,7 +122,8 @@ class Backend(abc.ABC):
     def restore(self, checkpoint: Checkpoint, tree: Tree) -> None:
         """Copy what a checkpoint has of a tree over the data of the stopped app."""
         live = self._writable(tree)
-        for path in changed_files(live, checkpoint.created):
+        # A service that was only paused may have gone on writing to its mapped pages, which changes no timestamp.
+        for path in changed_files(live, checkpoint.created - manifest.WRITEBACK_SECONDS):
             _invalidate(path)
         os.makedirs(os.path.dirname(live.path), exist_ok=True)
         self._copy_back(checkpoint, tree.path, live)

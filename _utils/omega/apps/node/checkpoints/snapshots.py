@@ -57,8 +57,8 @@ def save(repository: Repository, draft: Checkpoint) -> str:
 def upload(repository: Repository, checkpoint: Checkpoint, places: Mapping[str, str], base: str, count: int) -> str:
     """Upload a shadow copy with so many placeholders of the snapshot `base`, and return the ID of the new snapshot."""
     arguments = [*_options(checkpoint), *shadow_upload.selection(outermost(places), (), base)]
-    with shadow_upload.in_place(places):
-        return shadow_upload.snapshot_id(shadow_upload.upload(repository, arguments, count, _watcher(repository)))
+    with shadow_upload.in_place(places):  # even if the disk can spare no space: a rollback may be waiting
+        return shadow_upload.snapshot_id(shadow_upload.upload(repository, arguments, count, lambda status: None))
 
 
 def mark_deleted(repository: Repository, checkpoint: Checkpoint) -> None:

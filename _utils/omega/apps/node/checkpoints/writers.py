@@ -41,9 +41,10 @@ class Writers:
     def held(self) -> Iterator[None]:
         """Call `stop_replaced`, and pause the other writers during the block. After a crash, call `resume`."""
         self.stop_replaced()
+        containers = self._app.containers() if self._version else []
         paused = []
         try:
-            for container in self._app.containers() if self._version else ():
+            for container in containers:
                 if container["State"] == "running" and any(mount.get("RW") for mount in container["Mounts"]):
                     if self._pause(container["Id"], container["Labels"][SERVICE_LABEL]):
                         paused.append(container["Id"])
