@@ -10,6 +10,7 @@
 #   sh bootstrap/workstation.sh stop         stops the Docker daemon, if it was this script that started it
 set -eu
 cd "$(dirname "$0")/.."
+python_version=$(cat .python-version)
 pidfile=/run/rpiomega-dockerd.pid
 log=/var/log/rpiomega-dockerd.log
 # Debian's PATH for users lacks these folders, and iptables is only there.
@@ -198,7 +199,7 @@ check_owner() {
 
 # install_extra FOLDER EXTRA: with uv, because pip needs minutes to resolve the packages of the tests.
 install_extra() {
-    "$1/bin/pip" install --disable-pip-version-check --no-input 'uv >= 0.13, < 0.14' || return
+    "$1/bin/pip" install --disable-pip-version-check --no-input 'uv >= 0.14, < 0.15' || return
     # uv does not read pip's settings.
     index=${PIP_INDEX_URL:-$("$1/bin/pip" config get global.index-url 2>/dev/null)}
     [ -z "$index" ] || export UV_DEFAULT_INDEX="$index"
@@ -206,13 +207,42 @@ install_extra() {
     "$1/bin/uv" pip install --python "$1/bin/python" --editable ".[$2]"
 }
 
+is_new_enough() { "$1" -c "import sys; sys.exit(sys.version_info < (${python_version%.*}, ${python_version#*.}))" 2>/dev/null; }
+
+# Debian's Python is older than the workstation's, which then comes from conda-forge, like the lab's Traefik.
+install_python() {
+    rm -rf .venv-python
+    python3 -m venv .venv-python/installer || return
+    .venv-python/installer/bin/pip install --disable-pip-version-check --no-input 'py-rattler >= 0.30, < 0.31' || return
+    .venv-python/installer/bin/python - "python=$python_version" "$PWD/.venv-python" <<'END'
+import asyncio, pathlib, sys, rattler
+
+async def install(spec, folder):
+    gateway = rattler.Gateway(cache_dir=folder / "index")
+    system = rattler.VirtualPackage.detect()
+    records = await rattler.solve(["conda-forge"], [spec], gateway=gateway, virtual_packages=system)
+    await rattler.install(records, folder / "env", cache_dir=folder / "packages", show_progress=False)
+
+asyncio.run(install(sys.argv[1], pathlib.Path(sys.argv[2])))
+END
+}
+
+# create_venv FOLDER
+create_venv() {
+    python=python3
+    is_new_enough $python || python=.venv-python/env/bin/python3
+    is_new_enough $python || quietly "installing Python $python_version in .venv-python" install_python
+    $python -m venv --clear "$1"
+}
+
 # make_venv FOLDER EXTRA
 make_venv() {
-    python3 -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { say "Python 3.11 or newer is needed"; exit 1; }
     stamp=$1/.rpiomega-$2
     want=$(cat setup.cfg setup.py pyproject.toml | cksum)
     # A venv that is incomplete, moved or copied from another checkout fails, or runs that one's code.
-    "$1/bin/pip" --version 2>/dev/null | grep -qF " from $(pwd -P)/$1/" || python3 -m venv --clear "$1"
+    if ! is_new_enough "$1/bin/python" || ! "$1/bin/pip" --version 2>/dev/null | grep -qF " from $(pwd -P)/$1/"; then
+        create_venv "$1"
+    fi
     [ "$(cat "$stamp" 2>/dev/null)" = "$want" ] && return 0
     quietly "installing the Python packages for \`$2\` in $1" install_extra "$1" "$2"
     echo "$want" > "$stamp"

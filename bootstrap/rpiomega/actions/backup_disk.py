@@ -66,7 +66,7 @@ def probe_usb_disks(login: SshLogin, node: SiteNode) -> list[UsbDisk] | None:
         listing, end = json.JSONDecoder().raw_decode(result.stdout, start)
         disks = usb_disk.parse_disks(listing["blockdevices"], fstab=result.stdout[end:].split())
         return [_blocked_by_file_system(disk) for disk in disks]
-    except (ValueError, KeyError, TypeError, AttributeError):  # a board may report anything
+    except ValueError, KeyError, TypeError, AttributeError:  # a board may report anything
         return None
 
 

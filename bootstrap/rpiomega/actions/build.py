@@ -202,7 +202,7 @@ def stream(session: Session, node: Node, script: str, write: Callable[[IO[bytes]
         try:
             with ssh.stdin:
                 write(ssh.stdin)
-        except (BrokenPipeError, ValueError):  # the script has exited, and reports why
+        except BrokenPipeError, ValueError:  # the script has exited, and reports why
             pass
         except OSError as error:
             errors.append(str(error))

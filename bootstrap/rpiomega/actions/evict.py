@@ -223,7 +223,7 @@ class Eviction:
         try:
             text = comment_out(text, keys)
             return text, instances.located(parse(text, path, files=False))
-        except (ValueError, SiteError):
+        except ValueError, SiteError:
             raise entry_in_site_file(self.session, self.name) from None
 
     def _edit_site_file(self) -> None:

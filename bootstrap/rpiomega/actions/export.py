@@ -191,7 +191,7 @@ def _stopped(app: DeployedApp, running: list[str], request: ExportRequest) -> It
     except BaseException as error:
         try:
             _start(app, running, request.timeout)
-        except (Failure, Stopped, KeyboardInterrupt):
+        except Failure, Stopped, KeyboardInterrupt:
             error.add_note(f"{name} may be STOPPED; to start it: rpiomega start {name}{session.site_option}")
         raise
     if request.leave_stopped:

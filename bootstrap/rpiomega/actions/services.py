@@ -96,7 +96,7 @@ def rows(
     if nodes := {*apps.values()} & {*up, *swarm.site.home_nodes}:
         session.run(nodes, query, quiet=True)
     app_rows = [_app_row(swarm, app, node, states.get(node)) for app, node in apps.items()]
-    for row, (app, node) in zip(app_rows, apps.items()):
+    for row, (app, node) in zip(app_rows, apps.items(), strict=True):
         if (replica := pools.get(node, PoolState()).apps.get(app)) and replica.primary == node:
             row["replica"] = {"standby": replica.standby, "copy_age": replica.copy_age, "problem": replica.problem}
     for app in sorted(copies):
@@ -215,7 +215,7 @@ class _LogSource:
     down: Sequence[str] = ()
 
 
-def logs(session: Session, name: str, options: Sequence[str], follow: bool) -> Generator[bytes, None, None]:
+def logs(session: Session, name: str, options: Sequence[str], follow: bool) -> Generator[bytes]:
     """Yield the log lines of an app, or of all containers of a service. They are untrusted: print them with `log_text`.
 
     Closing the generator ends the command on the node.

@@ -63,7 +63,7 @@ Anyone with this page can read every backup, but cannot delete any. Keep it on p
 Test the kit now, and after each change of keys, nodes or the master:
     rpiomega backup kit --check FILE        (or `-`, and type the lines above)
 
-To restore the cluster you need this page, and a Linux machine with git and Python 3.11 or newer.
+To restore the cluster you need this page, and a Linux machine with git and Python 3.15 or newer.
 1. Install rpiomega:
 {install}
     cd rpiomega && python3 -m venv .venv && .venv/bin/pip install . && . .venv/bin/activate

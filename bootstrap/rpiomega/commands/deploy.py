@@ -44,7 +44,7 @@ class _DeployCommand(options.SectionedCommand):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         words = [
             f"{word}=auto" if word == "--replicate" and following not in compose.REPLICATE_MODES else word
-            for word, following in zip(args, [*args[1:], ""])
+            for word, following in zip(args, [*args[1:], ""], strict=False)
         ]
         return super().parse_args(ctx, words)
 

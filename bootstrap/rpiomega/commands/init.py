@@ -275,7 +275,7 @@ def _find_usb_disks(session: Session, site: Site, login: SshLogin) -> list[DiskC
     with ThreadPoolExecutor(len(site.nodes)) as pool:
         answers = pool.map(functools.partial(backup_disk.probe_usb_disks, login), site.nodes.values())
     disks = {}
-    for node, answer in zip(site.nodes.values(), answers):
+    for node, answer in zip(site.nodes.values(), answers, strict=True):
         if answer is None:
             session.warn(f"warning: cannot list the disks of {node.host or node.address}: check your SSH login there")
         else:
@@ -373,7 +373,8 @@ def _login(user: str, key: Path | None) -> SshLogin:
 def _probe_workloads(site: Site, login: SshLogin) -> dict[str, Workload]:
     """Return what each board already runs."""
     with ThreadPoolExecutor(len(site.nodes)) as pool:
-        return dict(zip(site.nodes, pool.map(functools.partial(workload.probe, login), site.nodes.values())))
+        workloads = pool.map(functools.partial(workload.probe, login), site.nodes.values())
+    return dict(zip(site.nodes, workloads, strict=True))
 
 
 def _print_workloads(session: Session, site: Site, workloads: dict[str, Workload]) -> None:

@@ -101,7 +101,7 @@ def suggests_report(function: Callable[..., None]) -> Callable[..., None]:
     def with_hint(session: Session, **parameters: Any) -> None:
         try:
             function(session, **parameters)
-        except (BadInput, SiteError):
+        except BadInput, SiteError:
             raise
         except (Failure, OSError) as error:
             error.add_note(f"Is it a bug? {report_hint(session.site_option)}")

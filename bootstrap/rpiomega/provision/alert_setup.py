@@ -33,7 +33,7 @@ def parse_url(text: str) -> str:
 def monitoring_section(site: Site, login: SshLogin) -> dict[str, object]:
     """Return the section `monitoring` for the boards' memory, with ntfy as its receiver."""
     with ThreadPoolExecutor(len(site.nodes)) as pool:
-        memory = dict(zip(site.nodes, pool.map(lambda node: _memory_mb(login, node), site.nodes.values())))
+        memory = dict(zip(site.nodes, pool.map(lambda node: _memory_mb(login, node), site.nodes.values()), strict=True))
     section: dict[str, object] = {"alerts": {"ntfy": URL_FILE}}
     if memory.pop(site.master.name) >= MONITORING_MASTER_MEMORY_MB:
         return section

@@ -54,7 +54,7 @@ class Identities:
             remote = reach.board(pool, site, node, any_mark=True)
             remote.connect(0)
             data = proven(remote, Node(remote).query(read_identity))
-        except (NodeError, Stopped):
+        except NodeError, Stopped:
             return
         with self._lock:
             self._identities[node.name] = data

@@ -69,7 +69,7 @@ class SaltBuildCache:
             if files.sha256(str(archive)) != build.sha256:
                 return None
             return build
-        except (OSError, ValueError, KeyError):
+        except OSError, ValueError, KeyError:
             return None
 
     def put(self, builder: str, key: str, sha256: str, fetch: Callable[[Path], None]) -> Build:

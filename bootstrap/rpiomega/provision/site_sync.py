@@ -135,7 +135,7 @@ class SiteSync:
             size += sum(map(len, answer)) * 3 // 4
             if not answer or size > 2 * site_tree.MAX_BYTES:
                 raise Refused("too_large", f"{remaining[0]} is too large to fetch", "move it away on the master")
-            for name, text in zip(remaining, answer):
+            for name, text in zip(remaining, answer, strict=False):
                 try:
                     contents[name] = base64.b64decode(text)
                 except ValueError:

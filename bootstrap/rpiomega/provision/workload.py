@@ -24,7 +24,7 @@ def probe(login: SshLogin, node: SiteNode) -> Workload:
     result = run_script(node.host or node.address, login, command)
     try:
         return parse(result.stdout if result else "")
-    except (ValueError, KeyError, TypeError, AttributeError):  # `up` reads it again
+    except ValueError, KeyError, TypeError, AttributeError:  # `up` reads it again
         return Workload()
 
 

@@ -143,6 +143,6 @@ def _send(holder: subprocess.Popen[bytes], line: str) -> bool:
     try:
         holder.stdin.write(f"{line}\n".encode())
         holder.stdin.flush()
-    except (OSError, ValueError):  # ValueError: Ctrl-C has closed the pipe
+    except OSError, ValueError:  # ValueError: Ctrl-C has closed the pipe
         return False
     return holder.poll() is None

@@ -165,7 +165,7 @@ def _table(origins: list[Origin]) -> list[str]:
     source_width = max(len(origin.mount.written) for origin in origins)
     return [
         f"  {target:{target_width}}  {origin.mount.written:{source_width}}  {origin.text}"
-        for target, origin in zip(targets, origins)
+        for target, origin in zip(targets, origins, strict=True)
     ]
 
 

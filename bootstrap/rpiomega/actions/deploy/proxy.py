@@ -120,7 +120,7 @@ def guard_logins(session: Session, project: Project, recorded: Mapping[str, Depl
     known = traefik.Installation(labels=traefik.options_of([*_ingress_labels(others), *own_labels]))
     traefik_networks = _traefik_networks(others)
     plan = Handover()
-    for container, labels in zip(containers, own_labels):
+    for container, labels in zip(containers, own_labels, strict=True):
         is_served = bool(labels)
         if labels and container.networks.keys() & traefik_networks:
             session.say(f"note: the labels of {container} are left to your own Traefik")

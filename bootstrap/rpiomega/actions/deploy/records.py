@@ -39,7 +39,7 @@ def read_texts(session: Session, name: str = "*") -> dict[str, str]:
     print_record = 'basename "$file" .json && base64 -w0 "$file" && echo || exit'
     script = f'for file in {pattern}; do [ ! -e "$file" ] || {{ {print_record}; }}; done'
     lines = _output(connect_master(session).remote, script).splitlines()
-    contents = dict(zip(lines[::2], map(base64.b64decode, lines[1::2])))
+    contents = dict(zip(lines[::2], map(base64.b64decode, lines[1::2]), strict=False))
     return {key: content.decode() if content.isascii() else "" for key, content in contents.items()}
 
 

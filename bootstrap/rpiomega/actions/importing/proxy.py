@@ -144,7 +144,7 @@ class ProxyImport:
             text = input_limits.read(listing.site_folder(self.cluster.session) / candidate.files.override_path)
             settings = yaml.load(text, limited_yaml.Loader).get("services", {}).get(service, {})
             name = settings.get(routes.EXTENSION)
-        except (OSError, yaml.YAMLError, AttributeError):
+        except OSError, yaml.YAMLError, AttributeError:
             return False
         if route.is_native:
             return ingress.LABELS_KEY not in settings

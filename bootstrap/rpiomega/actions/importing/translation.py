@@ -198,7 +198,7 @@ def _donor(entry: str) -> str:
 def _devices(service: Section) -> Iterator[dict[str, str]]:
     for entry in service.get("devices", []):
         if isinstance(entry, str):  # before Compose 2.29
-            entry = dict(zip(("source", "target", "permissions"), entry.split(":")))
+            entry = dict(zip(("source", "target", "permissions"), entry.split(":"), strict=False))
         yield {
             "PathOnHost": entry["source"],
             "PathInContainer": entry.get("target") or entry["source"],

@@ -85,7 +85,7 @@ def is_resumed(site: Site, name: str, marker: str, now: float) -> bool:
         fields = json.loads(marker)
         same_node = (fields["cluster"], fields["node"]) == (site.cluster, name)
         return same_node and abs(now - fields["started"]) < MARKER_LIFETIME
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return False
 
 

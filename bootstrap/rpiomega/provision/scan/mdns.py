@@ -135,7 +135,7 @@ def records(packet: bytes) -> list[tuple[int, str, str]]:
             elif kind == PTR:
                 parsed.append((PTR, name, _name(packet, position)[0]))
             position += length
-    except (struct.error, IndexError):
+    except struct.error, IndexError:
         pass
     return parsed
 

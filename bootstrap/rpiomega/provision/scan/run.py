@@ -162,7 +162,7 @@ def run_script(address: str, login: SshLogin, script: str) -> subprocess.Complet
     command += ["--", address, script]
     try:
         return boundary.run(command, ssh_config.environment([config]), address, FACTS_TIMEOUT, MAX_FACTS_BYTES)
-    except (OSError, NodeError):
+    except OSError, NodeError:
         return None
 
 
