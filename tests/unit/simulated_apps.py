@@ -49,11 +49,16 @@ ERROR = "error"  # the call has no effect
 LOST_ANSWER = "lost answer"  # the call has its effect, but fails
 PARTITION = "partition"  # from this call on the node is unreachable, and keeps running what it runs
 INTERRUPT = "interrupt"  # the command ends before this call
+CTRL_C = "ctrl-c"  # the same, but the command may still undo something
 FAULTS = (ERROR, LOST_ANSWER, PARTITION, INTERRUPT)
 
 
 class Interrupted(BaseException):
     """Like KeyboardInterrupt, which would end pytest."""
+
+
+class CtrlC(Interrupted):
+    """The first Ctrl-C."""
 
 
 def bind(path, **options):
@@ -196,6 +201,9 @@ class SimulatedCluster(Cluster):
         for node in self.nodes.values():
             node.is_reachable = True
 
+    def resume_after(self, error):
+        return isinstance(error, CtrlC)
+
     def cut_power(self, name):
         self.nodes[name].running = None
         self.nodes[name].is_reachable = False
@@ -209,6 +217,8 @@ class SimulatedCluster(Cluster):
         fault = self.faults.get(call)
         if fault == INTERRUPT:
             raise Interrupted
+        if fault == CTRL_C:
+            raise CtrlC
         if fault == PARTITION:
             self.nodes[name].is_reachable = False
         if fault == ERROR or not self.nodes[name].is_reachable:
@@ -580,14 +590,14 @@ class SimulatedCluster(Cluster):
     def directory_read_state(self, node, path):
         return DirectoryState(path, 2**40, has_data=path in node.data)
 
-    def directory_list_changes(self, node, path, since, final, excluded=None):
+    def directory_list_changes(self, node, path, since, copied, excluded):
         return Changes(len(self.writes), [str(write.number) for write in node.data[path][since:]])
 
-    def directory_checksum_original(self, node, path, changed, excluded=None):
-        return Checksum(len(node.data[path]), 0, "")
+    def directory_checksum_original(self, node, path, changes, excluded):
+        return Checksum(str(len(node.data[path])))
 
-    def directory_checksum_copy(self, node, staging, changed):
-        return Checksum(len(node.staged[staging.removeprefix(STAGING)]), 0, "")
+    def directory_checksum_copy(self, node, staging, changes):
+        return Checksum(str(len(node.staged[staging.removeprefix(STAGING)])))
 
     # -- Salt's functions; the ID of a snapshot is its index in `backups` ----------------------------------
 

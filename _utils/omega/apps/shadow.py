@@ -10,7 +10,6 @@ The app may be hostile, so no path of its tree is opened through a link. Nobody 
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import errno
 import fcntl
 import os
@@ -21,7 +20,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 
-from omega.apps.node.transfer.tree import attribute_names
+from omega.apps.node.transfer.tree import attribute_names, flush, is_recent
 from omega.core.errors import ClassifiedFailure
 
 BLOCK = 1 << 17  # bytes that are compared at a time
@@ -33,8 +32,6 @@ MIN_HOLD = 3.0  # seconds that the first attempt may take in any case
 MAX_HOLD = 600.0
 ATTEMPTS = 4  # each may take twice as long as the one before
 FICLONE = 0x40049409  # linux/fs.h
-_COARSE_CLOCK = 5  # CLOCK_REALTIME_COARSE, from which Linux takes the timestamps of files
-_LIBC = ctypes.CDLL(None, use_errno=True)
 _ROOTS = ""  # in the index, the directory of which the roots are entries
 
 
@@ -67,27 +64,11 @@ class Base:
     def has(self, path: str, status: os.stat_result) -> bool:
         """Return whether it has the present content of a file."""
         version = (path, status.st_ino, status.st_ctime_ns, status.st_size, status.st_mtime_ns)
-        return hash(version) in self._versions and not _is_recent(status, self.started)
+        return hash(version) in self._versions and not is_recent(status, self.started)
 
     def has_lookalike(self, path: str, size: int, mtime: int) -> bool:
         """Return whether its file at a path has this size and mtime, and so would pass for unchanged."""
         return hash((path, size, mtime)) in self._lookalikes
-
-
-def flush(paths: Sequence[str]) -> int:
-    """
-    Return a time in nanoseconds, such that any later change of these trees gives its file a later ctime.
-
-    With mmap, only the first write to a clean page updates the timestamps (Linux, page_mkwrite), so this cleans all.
-    """
-    now = time.time_ns()
-    while time.clock_gettime_ns(_COARSE_CLOCK) <= now <= time.time_ns():  # one tick, unless the clock is set back
-        os.sched_yield()
-    for path in filter(os.path.exists, paths):
-        with _opened(path, os.O_RDONLY | os.O_NONBLOCK) as descriptor:
-            if _LIBC.syncfs(descriptor):
-                raise OSError(number := ctypes.get_errno(), os.strerror(number), path)
-    return now
 
 
 class ShadowCopy:
@@ -194,7 +175,7 @@ class ShadowCopy:
                     raise FileNotFoundError(errno.ENOENT, "it was replaced during the copy", path)
                 known = self._index.setdefault(path, {})
                 subdirectories, has_changed = self._update_entries(descriptor, path, copy, known)
-                if has_changed or known.get("") != _signature(opened) or _is_recent(opened, self._flushed):
+                if has_changed or known.get("") != _signature(opened) or is_recent(opened, self._flushed):
                     known[""] = None
                     _copy_attributes(f"/proc/self/fd/{descriptor}/.", copy, opened)
                     known[""] = _signature(opened)
@@ -224,7 +205,7 @@ class ShadowCopy:
             if stat.S_ISSOCK(status.st_mode):
                 continue
             present.add(name)
-            is_trusted = known.get(name) == _signature(status) and not _is_recent(status, self._flushed)
+            is_trusted = known.get(name) == _signature(status) and not is_recent(status, self._flushed)
             if is_trusted and status.st_nlink == 1:
                 continue
             child = f"{path}/{name}"
@@ -268,7 +249,7 @@ class ShadowCopy:
         self._check()
         signature = _signature(status)
         first_name = self._links.get(signature)
-        if not first_name and known.get(name) == signature and not _is_recent(status, self._flushed):
+        if not first_name and known.get(name) == signature and not is_recent(status, self._flushed):
             self._links[signature] = path, copy
             return
         can_overwrite = stat.S_ISREG(status.st_mode) and not first_name and name in known and _is_single_file(copy)
@@ -370,12 +351,6 @@ class ShadowCopy:
 
 def _signature(status: os.stat_result) -> int:
     return hash((status.st_dev, status.st_ino, status.st_ctime_ns, status.st_size, status.st_mtime_ns))
-
-
-def _is_recent(status: os.stat_result, flushed: int) -> bool:
-    """Return whether a file may have changed after a `flush`. Some file systems round their timestamps down."""
-    ctime = status.st_ctime_ns
-    return ctime > flushed or (ctime % 10**7 == 0 and ctime > flushed - 2 * 10**9)
 
 
 def _is_race(error: OSError, path: str, status: os.stat_result) -> bool:

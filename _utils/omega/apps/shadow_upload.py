@@ -13,8 +13,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import datetime
 from typing import Any
 
-from omega.apps import shadow
 from omega.apps.node.checkpoints.aside import require_no_link
+from omega.apps.node.transfer.tree import flush
 from omega.apps.shadow import Base
 from omega.apps.trees import outermost
 from omega.core import layout
@@ -89,10 +89,10 @@ def precopy(
 
 
 def prepare_reread(paths: Sequence[str], patterns: Sequence[str], parents: Sequence[dict[str, Any] | None]) -> int:
-    """Before runs of restic on live files, make it notice the writes through mmap. Return `shadow.flush`."""
+    """Before runs of restic on live files, make it notice the writes through mmap. Return `flush`."""
     if times := [catalog.time_of(parent) for parent in parents if parent]:
         manifest.touch_recent(paths, min(times), patterns)
-    return shadow.flush(paths)
+    return flush(paths)
 
 
 @contextlib.contextmanager

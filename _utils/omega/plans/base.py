@@ -4,13 +4,20 @@ from __future__ import annotations
 
 import abc
 from dataclasses import dataclass, field
+from typing import ClassVar
 
 from omega.core.errors import Failure, Refused
 from omega.plans.cluster import Cluster
 
 
 class Operation(abc.ABC):
-    """One change to the cluster."""
+    """
+    One change to the cluster.
+
+    :cvar keeps_app_down: an app is stopped meanwhile, and nothing would start it. So Ctrl-C rolls the plan back
+    """
+
+    keeps_app_down: ClassVar[bool] = False
 
     @abc.abstractmethod
     def describe(self) -> list[str]:
@@ -87,11 +94,16 @@ class Plan:
         except Failure as failure:
             _roll_back(cluster, started, failure)
             raise
+        except BaseException as error:
+            if started and started[-1].keeps_app_down and cluster.transport.resume_after(error):
+                cluster.warn("interrupted: starting what was stopped; press Ctrl-C again to leave it stopped")
+                _roll_back(cluster, started, error)
+            raise
         for operation in self.follow_up:
             operation.run(cluster)
 
 
-def _roll_back(cluster: Cluster, operations: list[Operation], failure: Failure) -> None:
+def _roll_back(cluster: Cluster, operations: list[Operation], failure: BaseException) -> None:
     """Undo operations, the last one first."""
     for operation in reversed(operations):
         try:

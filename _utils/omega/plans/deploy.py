@@ -67,8 +67,8 @@ class DeployFacts:
 
     @property
     def is_update(self) -> bool:
-        """Whether a service gets another image, which may convert the data."""
-        return self.previous is not None and bool(images.successors(self.previous.services, self.record.services))
+        """Whether a service changes. A new variable or file may start a migration of the data, like a new image."""
+        return self.previous is not None and self.previous.services != self.record.services
 
 
 def with_uses(cluster: Cluster, node: str, version: AppVersion, old: AppVersion | None) -> AppVersion:

@@ -153,6 +153,7 @@ class StopOriginals(Operation):
     host: str
     node: str
     stopped_at: float = field(default=0.0, init=False)
+    keeps_app_down = True
 
     @property
     def names(self) -> str:
@@ -186,6 +187,7 @@ class Install(Operation):
     copies: Sequence[CopyAhead]
     stop: StopOriginals
     _installed: list[Newcomer] = field(default_factory=list, init=False)
+    keeps_app_down = True
 
     def describe(self) -> list[str]:
         return [f"copy and verify the last changes, and install the copy on {self.stop.node}"]

@@ -522,6 +522,7 @@ class Depart(Operation):
     target: str
     timeout: float
     stopped_at: float = field(default=0.0, init=False)
+    keeps_app_down = True
 
     def describe(self) -> list[str]:
         return [f"stop {', '.join(self.apps)} on {self.node}"]
@@ -572,6 +573,7 @@ class Reassign(Operation):
     apps: list[str]
     node: str
     former: str = ""
+    keeps_app_down = True
 
     def describe(self) -> list[str]:
         return [f"assign {app} to {self.node}" for app in self.apps]
@@ -593,6 +595,7 @@ class Arrive(Operation):
     """Copies the last changes, compares the copy with the original, and has the target put it in place."""
 
     copy: CopyLive
+    keeps_app_down = True
 
     def describe(self) -> list[str]:
         return ["copy and verify the last changes", f"install the copy on {self.copy.target}"]

@@ -82,6 +82,10 @@ class Transport(abc.ABC):
     def require_locks(self) -> None:  # noqa: B027 - only a lock that is held over the network can be lost
         """Raise Refused (``lock_lost``) if a `lock` has ended before its block."""
 
+    def resume_after(self, error: BaseException) -> bool:
+        """Return whether an exception is the user's interrupt. If so, the connections can be used again."""
+        return False
+
 
 class User(abc.ABC):
     """Whoever has started the command."""

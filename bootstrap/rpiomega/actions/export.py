@@ -166,7 +166,7 @@ def _write(
     app: DeployedApp, project: PlainProject, writer: Writer, running: list[str], request: ExportRequest
 ) -> list[str]:
     """Write the folder, and return what the owner should know of its files."""
-    route = Route(app.node, functools.partial(Peer, app.connect(), app.node), writer)
+    route = Route(app.cluster.session, app.node, functools.partial(Peer, app.connect(), app.node), writer)
     copy = ExportCopy(app.cluster, _name(app), project, route)
     copy.prepare()
     if running:
@@ -189,6 +189,7 @@ def _stopped(app: DeployedApp, running: list[str], request: ExportRequest) -> It
         app.cluster.call(app.node, control.stop, name, [])
         yield
     except BaseException as error:
+        app.cluster.transport.resume_after(error)
         try:
             _start(app, running, request.timeout)
         except Failure, Stopped, KeyboardInterrupt:

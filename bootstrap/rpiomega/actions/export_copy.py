@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass
 
 from omega.apps import naming
 from omega.apps.node import runtime
-from omega.apps.node.transfer import directory, export, rsync
+from omega.apps.node.transfer import export, rsync
 from omega.apps.node.transfer.rsync import CopyPass
 from omega.apps.node.transfer.tree import Changes, Checksum
 from omega.apps.trees import Tree
@@ -21,6 +21,7 @@ from rpiomega.node.export_folder import MAX_NAMED, ExportLayout
 from rpiomega.node.pipe import SEND_IMAGE
 from rpiomega.remote.export_transfer import Writer
 from rpiomega.remote.relay import Peer
+from rpiomega.remote.session import Session
 
 FOLDER_COPY = "folder"  # the name of the copy of the app's folder
 
@@ -29,6 +30,7 @@ FOLDER_COPY = "folder"  # the name of the copy of the app's folder
 class Route:
     """The two ends of an export. `start_sender` gets the role and the pass of a `Peer` on the app's `node`."""
 
+    session: Session
     node: str
     start_sender: Callable[[str, CopyPass], Peer]
     writer: Writer
@@ -36,28 +38,22 @@ class Route:
     def copy(self, copy_pass: CopyPass, role: str = rsync.SEND) -> int:
         """Run a pass, and return the bytes that the node has sent."""
         sender = self.start_sender(role, copy_pass)
-        self.writer.receive(sender, copy_pass)
+        with self.session.waiting(f"copying from {self.node}", sender.amounts):
+            self.writer.receive(sender, copy_pass)
         return sender.sent
 
 
 @dataclass(kw_only=True)
 class _ExportCopier(Copier):
-    """Its `staging` is the name of a copy. The relative paths `excluded` are not copied."""
+    """Its `staging` is the name of a copy."""
 
     route: Route
-    excluded: list[str] = field(default_factory=list)
-
-    def list_changes(self, cluster: Cluster, since: int | None, final: bool) -> Changes:
-        return cluster.call(self.source, directory.list_changes, self.path, since, final, self.excluded)
 
     def send(self, cluster: Cluster, copy_pass: CopyPass) -> int:
-        return self.route.copy(replace(copy_pass, excluded=self.excluded))
+        return self.route.copy(copy_pass)
 
-    def checksum_original(self, cluster: Cluster, changed: list[str]) -> Checksum:
-        return cluster.call(self.source, directory.checksum_original, self.path, changed, self.excluded)
-
-    def checksum_copy(self, cluster: Cluster, changed: list[str]) -> Checksum:
-        return self.route.writer.checksum(self.staging, changed)
+    def checksum_copy(self, cluster: Cluster, changes: Changes) -> Checksum:
+        return self.route.writer.checksum(self.staging, changes)
 
 
 class ExportCopy:
@@ -122,6 +118,6 @@ class ExportCopy:
             return f"{name}/{rsync.SINGLE_FILE}"
         self._devices += [os.path.join(tree.path, path) for path in source.devices]
         excluded = [*tree.excluded, *source.devices, *source.foreign]
-        copier = _ExportCopier(tree.path, node, "the destination", name, label, route=self._route, excluded=excluded)
+        copier = _ExportCopier(tree.path, node, "the destination", name, label, excluded, route=self._route)
         self._copiers.append(copier)
         return name

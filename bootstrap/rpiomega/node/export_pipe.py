@@ -21,7 +21,7 @@ from typing import IO, Any, Optional
 
 from omega.apps.node.transfer import directory, rsync
 from omega.apps.node.transfer.rsync import CopyPass
-from omega.apps.node.transfer.tree import Checksum
+from omega.apps.node.transfer.tree import Changes, Checksum
 from omega.core import schema
 from rpiomega.node import file_pipe
 from rpiomega.node.export_folder import ExportFolder, ExportLayout, ExportNotes
@@ -35,13 +35,13 @@ class WriteRequest:
     Asks for one of three things. A copy has a name, which takes the place of `CopyPass.staging`.
 
     :param copy_pass: run the receiver of this pass on the frames that follow
-    :param checksum_of: answer with the checksum of this copy, and of the content of its `changed` files
+    :param checksum_of: answer with the checksum of this copy, for these `changes`
     :param layout: finish the export
     """
 
     copy_pass: Optional[CopyPass] = None
     checksum_of: str = ""
-    changed: list[str] = field(default_factory=list)
+    changes: Changes = field(default_factory=lambda: Changes(0, []))
     layout: Optional[ExportLayout] = None
 
 
@@ -100,7 +100,7 @@ def _answer(folder: ExportFolder, request: WriteRequest, output: IO[bytes]) -> W
         return WriteAnswer()
     if request.layout:
         return WriteAnswer(notes=folder.finish(request.layout))
-    return WriteAnswer(directory.checksum_copy(folder.directory_of(request.checksum_of), request.changed))
+    return WriteAnswer(directory.checksum_copy(folder.directory_of(request.checksum_of), request.changes))
 
 
 def _receive(copy: CopyPass, output: IO[bytes]) -> None:

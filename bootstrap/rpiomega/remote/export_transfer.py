@@ -11,7 +11,7 @@ from dataclasses import asdict
 from typing import cast
 
 from omega.apps.node.transfer.rsync import CopyPass
-from omega.apps.node.transfer.tree import Checksum
+from omega.apps.node.transfer.tree import Changes, Checksum
 from omega.core.errors import Failure
 from rpiomega.errors import NodeError, about_node
 from rpiomega.node import export_pipe
@@ -61,9 +61,9 @@ class Writer:
         if sender_error:
             raise sender_error
 
-    def checksum(self, copy: str, changed: list[str]) -> Checksum:
+    def checksum(self, copy: str, changes: Changes) -> Checksum:
         """Return `omega.apps.node.transfer.directory.checksum_copy` of the copy with this name."""
-        self._send(WriteRequest(checksum_of=copy, changed=changed))
+        self._send(WriteRequest(checksum_of=copy, changes=changes))
         return cast(Checksum, self._read_answer().checksum)
 
     def finish(self, layout: ExportLayout) -> ExportNotes:

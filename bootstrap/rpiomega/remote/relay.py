@@ -6,6 +6,7 @@ import contextlib
 import io
 import subprocess
 import threading
+import time
 from collections.abc import Iterator
 from dataclasses import asdict
 from typing import cast
@@ -14,7 +15,7 @@ from omega.apps.node.transfer.rsync import CopyPass
 from rpiomega.errors import NodeError, Stopped
 from rpiomega.node.pipe import STARTED
 from rpiomega.node.steps.salt_call import RETRY_HINT
-from rpiomega.remote import agent
+from rpiomega.remote import agent, titles
 from rpiomega.remote.ssh import Remote, classify
 
 SSH_FAILED = 255  # ssh's exit code for its own errors
@@ -28,6 +29,8 @@ class Peer:
 
     def __init__(self, remote: Remote, node: str, role: str, copy: CopyPass) -> None:
         self.sent = 0  # bytes
+        self._size = copy.size
+        self._started = time.monotonic()
         self._remote = remote
         self._node = node
         self._errors = b""
@@ -48,6 +51,11 @@ class Peer:
             while data := self._stdout.read1(size):
                 self.sent += len(data)
                 yield data
+
+    def amounts(self) -> str:
+        """Return the bytes that this process has sent, their rate, and the time left."""
+        rate = self.sent / (time.monotonic() - self._started)
+        return titles.amounts({"bytes_done": self.sent, "bytes_total": self._size, "rate": rate})
 
     def forward(self, other: Peer) -> None:
         """Copy this process's output to the input of `other`, and close that input when either has exited."""

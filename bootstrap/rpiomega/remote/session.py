@@ -307,8 +307,12 @@ class Session:
         report.write(stream, lines)
 
     @contextlib.contextmanager
-    def waiting(self, activity: str) -> Iterator[None]:
-        """Print `activity` on standard error whenever the block has been silent for long. It must not ask questions."""
+    def waiting(self, activity: str, amounts: Callable[[], str] = str) -> Iterator[None]:
+        """
+        Print `activity` on standard error whenever the block has been silent for long. It must not ask questions.
+
+        :param amounts: returns the progress of a copy, or ""
+        """
         started = time.monotonic()
         interval = PROGRESS_INTERVAL
 
@@ -316,7 +320,8 @@ class Session:
             nonlocal interval
             now = time.monotonic()
             if now - max(started, self._printed_at) >= interval:
-                self.warn(f"{activity} [{now - started:.0f} s]")
+                text = ": ".join(filter(None, (activity, amounts())))
+                self.warn(f"{text} [{now - started:.0f} s]")
                 interval = HEARTBEAT_INTERVAL
 
         with report.repeating(break_silence, PROGRESS_INTERVAL / 10):

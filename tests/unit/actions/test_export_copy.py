@@ -1,5 +1,6 @@
 """The files of an export, with the real rsync and the real writer. Local processes stand in for SSH."""
 
+import contextlib
 import json
 import os
 import stat
@@ -52,6 +53,7 @@ def run(tmp_path, monkeypatch):
     """run(trees) exports the app whose folder is tmp_path/app, and returns the notes."""
     monkeypatch.setattr(agent, "pipe", lambda _, job: start(sys.executable, "-c", SENDER, json.dumps(job)))
     remote = SimpleNamespace(pool=SimpleNamespace(stop=SimpleNamespace(is_set=bool)), ended=id)
+    session = SimpleNamespace(waiting=lambda *_: contextlib.nullcontext())
     (tmp_path / "app").mkdir()
 
     def call(_node, function, *arguments):
@@ -63,7 +65,7 @@ def run(tmp_path, monkeypatch):
         project = PlainProject({"name": "shop"}, trees=trees, mounted=[*trees, *mounted])
         writer = Writer(start(*local_root.command(export_pipe.__name__), str(out)))
         try:
-            route = Route("pi", lambda role, copy_pass: Peer(remote, "pi", role, copy_pass), writer)
+            route = Route(session, "pi", lambda role, copy_pass: Peer(remote, "pi", role, copy_pass), writer)
             copy = ExportCopy(SimpleNamespace(call=call, query=call, say=print), "shop", project, route)
             copy.prepare()
             if meanwhile:

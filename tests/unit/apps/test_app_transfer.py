@@ -3,6 +3,7 @@
 import mmap
 import os
 import random
+import shutil
 import socket
 import stat
 import struct
@@ -11,10 +12,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from omega.apps.node.transfer import rsync, tree
+from omega.apps.node.transfer import directory, rsync, tree
 from omega.apps.node.transfer.rsync import CopyPass
 from omega.core.errors import Failure
-from omega.core.polling import until
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root, as on a board")
 MB = 1 << 20
@@ -60,7 +60,7 @@ class Copy:
 
     def run(self, verify=False):
         """Run a pass as the workstation does, and check the copy; return the number of bytes from the sender."""
-        changes = tree.changes(str(self.old), self.since, sync=True)
+        changes = tree.changes(str(self.old), self.since)
         sent = self.rsync(CopyPass("data", "staging", changes.files if self.since else None, verify))
         self.since = changes.time
         assert self.checksum(self.new) == self.checksum(self.old)
@@ -70,28 +70,21 @@ class Copy:
     def checksum(root):
         return tree.checksum(str(root), {tree.file_id(path) for path, _ in tree.walk(str(root))})
 
-    def settle(self):
-        """Wait until the files are older than a pass that begins now."""
-        newest = max(path.lstat().st_ctime_ns for path in [self.old, *self.old.rglob("*")])
-        mark = self.old.parent / "clock"
+    def finish(self, copied):
+        """Run the pass of a stopped app, and check the whole copy; return the directories that it has skipped."""
+        changes = tree.changes(str(self.old), self.since, copied=copied)
+        self.rsync(CopyPass("data", "staging", changes.files, final=True, skipped=changes.skipped))
+        assert self.checksum(self.new) == self.checksum(self.old)
+        original = directory.checksum_original(str(self.old), changes, [])
+        assert directory.checksum_copy(str(self.new), changes) == original
+        return tree.find_directories(str(self.new), changes.skipped)
 
-        def older():
-            mark.touch()
-            return mark.stat().st_ctime_ns > newest + 2 * tree.CLOCK_SLACK
-
-        until(older, 10, pause=0.01)
+    def directories(self):
+        return tree.checksum(str(self.new), ()).directories
 
 
 @pytest.fixture
-def copy(tmp_path, monkeypatch):
-    def sync_volume():
-        """Stands in for os.sync, which would wait for the writes of all other tests."""
-        for path in (tmp_path / "old").rglob("*"):
-            if path.is_file():
-                with open(path, "rb") as file:
-                    os.fsync(file)
-
-    monkeypatch.setattr(os, "sync", sync_volume)
+def copy(tmp_path):
     return Copy(tmp_path)
 
 
@@ -144,16 +137,14 @@ def test_only_changes_are_sent_again(copy):
     (copy.old / "gone").write_text("x")
     (copy.old / "kind").mkdir()
     (copy.old / "kind" / "file").touch()
-    copy.settle()
     copy.run()
     overwrite(copy.old / "database", b"changed", 5 * MB)
     (copy.old / "gone").unlink()
     (copy.old / "kind" / "file").unlink()
     (copy.old / "kind").rmdir()
     (copy.old / "kind").write_text("a file now")
-    copy.settle()
     assert copy.run() < MB / 10
-    assert tree.changes(str(copy.old), copy.since, sync=False).files == []
+    assert tree.changes(str(copy.old), copy.since).files == []
 
 
 def test_files_with_repeated_blocks_are_updated(copy):
@@ -171,7 +162,7 @@ def test_a_write_through_mmap_is_not_missed(copy):
     file = copy.old / "mapped"
     file.write_bytes(bytes(MB))
     with open(file, "r+b") as opened, mmap.mmap(opened.fileno(), 0) as memory:
-        copy.since = tree.changes(str(copy.old), None, sync=True).time
+        copy.since = tree.changes(str(copy.old), None).time
         memory[0:3] = b"one"
         copy.rsync(CopyPass("data", "staging"))
         memory[0:3] = b"two"
@@ -203,9 +194,64 @@ def test_hard_links_are_added_and_split(copy):
     copy.run()
 
 
+def test_the_last_pass_skips_the_directories_without_a_change(copy):
+    for name in ("photos/2019/a", "photos/2027/a", "odd[*]\\ \udcff\n/a", "linked/a", "database/main"):
+        (copy.old / name).parent.mkdir(parents=True)
+        (copy.old / name).write_text("old")
+    os.link(copy.old / "linked/a", copy.old / "database/link")
+    copy.run()
+    (copy.old / "photos/2027/b").write_text("new")
+    overwrite(copy.old / "database/main", b"new")
+    assert copy.finish(copy.directories()) == {"photos/2019", "odd[*]\\ \udcff\n"}
+
+
+@pytest.mark.parametrize("damage", [os.unlink, lambda file: os.setxattr(file, "user.a", b"b")])
+def test_the_last_pass_repairs_what_a_live_pass_has_missed(copy, damage):
+    (copy.old / "photos/2019").mkdir(parents=True)
+    (copy.old / "photos/2019/a").write_text("x")
+    copy.run()
+    damage(copy.new / "photos/2019/a")
+    assert copy.finish(copy.directories()) == set()
+
+
+def change_at_random(root, generator):
+    paths = sorted(root.rglob("*"))
+    folders = [root, *(path for path in paths if path.is_dir())]
+    new = generator.choice(folders) / f"n{generator.random()}"
+    path = generator.choice(paths or [root])
+    kind = generator.choice(["file", "file", "file", "folder", "folder", "rename", "write", "link", "mode", "delete"])
+    if kind == "file" or not paths:
+        new.write_bytes(generator.randbytes(8))
+    elif kind == "folder":
+        new.mkdir()
+    elif kind == "rename" and not new.is_relative_to(path):
+        path.rename(new)
+    elif kind == "write" and path.is_file():
+        overwrite(path, generator.randbytes(8))
+    elif kind == "link" and path.is_file():
+        os.link(path, new)
+    elif kind == "mode":
+        os.setxattr(path, "user.a", generator.randbytes(4))
+    elif kind == "delete":
+        (shutil.rmtree if path.is_dir() else os.unlink)(path)
+
+
+def test_the_last_pass_finds_any_change(copy):
+    generator = random.Random(98)
+    skipped = set()
+    for _ in range(150):
+        change_at_random(copy.old, generator)
+    for _ in range(15):
+        copy.run()
+        copied = copy.directories()
+        for _ in range(generator.randrange(8)):
+            change_at_random(copy.old, generator)
+        skipped |= copy.finish(copied)
+    assert len(skipped) > 10
+
+
 def test_the_verifying_pass_repairs_a_file_that_the_card_has_corrupted(copy):
     (copy.old / "data").write_text("right")
-    copy.settle()
     copy.run()
     overwrite(copy.new / "data", b"wrong")
     copy.run(verify=True)

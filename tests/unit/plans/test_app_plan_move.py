@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 from simulated_apps import (
     APP,
+    CTRL_C,
     ERROR,
     FAULTS,
     FOLDER,
@@ -90,7 +91,7 @@ def test_the_images_and_the_data_are_on_the_target_before_the_app_stops():
 @pytest.mark.parametrize("files", [0, 1000])
 def test_a_copy_that_differs_is_not_started(files):
     cluster = deployed()
-    cluster.directory_checksum_copy = lambda node, path, changed: Checksum(files, 0, "")
+    cluster.directory_checksum_copy = lambda node, path, changes: Checksum(str(files))
     with pytest.raises(Failure, match="differs"):
         move(cluster)
     assert cluster.running == {"a": OLD}
@@ -142,6 +143,17 @@ def test_d12_an_app_returns_from_a_dead_target_whose_writes_are_kept_after_its_b
     move(cluster, "a")
     assert not cluster.nodes["b"].installed
     assert_no_write_lost(cluster)
+
+
+def test_after_ctrl_c_anywhere_in_a_move_the_app_runs_with_all_its_writes():
+    nodes = set()
+    for cluster in failing_runs(deployed, move, CTRL_C):
+        holder = cluster.placement.holder(APP)
+        cluster.control_await_ready(cluster.nodes[holder], APP, 1)  # as its supervisor does
+        assert cluster.running == {holder: OLD}
+        assert cluster.nodes[holder].data[FOLDER] == cluster.writes
+        nodes.add(holder)
+    assert nodes == {"a", "b"}
 
 
 def test_a_move_that_is_interrupted_anywhere_can_be_given_up_with_all_writes():

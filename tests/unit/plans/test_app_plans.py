@@ -108,13 +108,15 @@ def test_the_first_backup_knows_whether_a_removed_app_was_on_another_node(former
     assert [request.was_elsewhere for _, request in cluster.backup_requests] == [former != "a"]
 
 
-@pytest.mark.parametrize("image", [OLD, NEW])
-def test_a_deployment_saves_the_data_only_for_another_image(image):
+@pytest.mark.parametrize("change", [{}, {"image": NEW}, {"environment": {"MIGRATE": "yes"}}])
+def test_a_deployment_saves_the_data_if_a_service_changes(change):
     cluster = deployed()
-    facts = DeployFacts(cluster.site, cluster.placement, record_of(version_of(image, [])), cluster.record, NodeReport())
+    old = cluster.record.version
+    services = {name: service | change for name, service in old.services.items()}
+    record = record_of(replace(old, compose=old.compose | {"services": services}))
+    facts = DeployFacts(cluster.site, cluster.placement, record, cluster.record, NodeReport())
     plan_deploy(with_proposal(cluster, facts)).run(cluster)
-    assert (Call("a", "proposals_for_update") in cluster.calls) == (image == NEW)
-    assert bool(cluster.store_read_all(cluster.nodes["a"], APP)) == (image == NEW)
+    assert bool(cluster.store_read_all(cluster.nodes["a"], APP)) == bool(change)
 
 
 @pytest.mark.parametrize("fault", FAULTS)

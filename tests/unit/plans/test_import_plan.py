@@ -3,7 +3,19 @@
 from types import SimpleNamespace
 
 import pytest
-from simulated_apps import ERROR, FAULTS, INTERRUPT, LOST_ANSWER, PARTITION, Call, Interrupted, failing_runs, version_of
+from simulated_apps import (
+    CTRL_C,
+    ERROR,
+    FAULTS,
+    INTERRUPT,
+    LOST_ANSWER,
+    PARTITION,
+    Call,
+    CtrlC,
+    Interrupted,
+    failing_runs,
+    version_of,
+)
 
 from omega.apps.node.checkpoints.model import ASIDE, Checkpoint
 from omega.apps.node.importing import originals
@@ -38,6 +50,9 @@ class Machines(Cluster):
     def say(self, *lines):
         pass
 
+    warn = say
+    transport = SimpleNamespace(resume_after=lambda error: isinstance(error, CtrlC))
+
     def call(self, node, function, /, *args):
         return self._send(node, function.__name__, *args)
 
@@ -56,6 +71,8 @@ class Machines(Cluster):
         fault = self.faults.get(call)
         if fault == INTERRUPT:
             raise Interrupted
+        if fault == CTRL_C:
+            raise CtrlC
         if fault == PARTITION:
             self.unreachable.add(node)
         if fault == ERROR or node in self.unreachable:
@@ -76,7 +93,7 @@ class Machines(Cluster):
         return 0
 
     def _checksum_original(self, *_):
-        return Checksum(0, 0, "")
+        return Checksum("")
 
     _checksum_copy = _checksum_original
 
@@ -147,6 +164,14 @@ def test_after_any_fault_the_record_names_the_side_with_the_newest_data(fault):
             assert {*machines.original, *machines.kept} == set(machines.accepted)
         if fault in (ERROR, LOST_ANSWER):
             assert machines.running == {"old"}
+
+
+def test_ctrl_c_before_the_handover_starts_the_original_again():
+    for machines in failing_runs(Machines, bring_in, CTRL_C):
+        assert machines.running == {"old"}
+        assert machines.original == machines.accepted
+        if Call("new", "install") in machines.calls:
+            break
 
 
 def test_the_app_that_brings_a_directory_arrives_before_one_that_mounts_a_part_of_it():

@@ -47,7 +47,7 @@ class ReleaseOptions:
     :param release: as in `Checkpoint`
     :param unattended: wait while the version works, and roll it back if it hangs
     :param has_upload: the caller has uploaded files. Otherwise any upload is that of an interrupted deployment
-    :param may_retry: without a checkpoint, count this as the first version if the previous one has never been ready
+    :param may_retry: count this as the first version if the previous one has never been ready
     :param is_first: count it so in any case, as after `receive`
     :param is_rollback: it is an earlier version, which may lack a port of the present one
     """
@@ -115,13 +115,18 @@ def activate(version: AppVersion, options: ReleaseOptions) -> Activation:
         files.remove_tree(naming.replaced_files_of(app.name))
         if not options.has_upload:
             files.remove_tree(naming.incoming_of(app.name))
-        may_retry = options.may_retry and not options.checkpoint
-        if not previous or options.is_first or (may_retry and _has_never_worked(app, previous)):
+        if not previous or options.is_first or _is_retry(app, previous, version, options):
             return _activate_first(app, previous, version, options.timeout)
 
         result = _replace(app, previous, version, options)
         store.prune(app)
         return replace(result, kept=store.describe_kept(app, options.release)) if result.is_active else result
+
+
+def _is_retry(app: App, previous: AppVersion, version: AppVersion, options: ReleaseOptions) -> bool:
+    """Return whether a version corrects a first one that has failed. Another image gets its checkpoint even then."""
+    may_convert_data = bool(options.checkpoint) and previous.images != version.images
+    return options.may_retry and not may_convert_data and _has_never_worked(app, previous)
 
 
 def _replace(app: App, previous: AppVersion, version: AppVersion, options: ReleaseOptions) -> Activation:

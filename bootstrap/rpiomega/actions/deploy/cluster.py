@@ -19,7 +19,7 @@ from rpiomega.actions.deploy import lock, records
 from rpiomega.actions.deploy.lock import DeploymentLock
 from rpiomega.actions.managers import connect, connect_master
 from rpiomega.actions.overview import SwarmOverview, read_swarm
-from rpiomega.errors import about_node, on_interrupt
+from rpiomega.errors import Stopped, about_node, on_interrupt
 from rpiomega.remote import titles
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.node import Event, Node
@@ -133,7 +133,7 @@ class SshTransport(Transport):
         with (
             contextlib.closing(Peer(self._connect(source).remote, source, SEND, copy_pass)) as sender,
             contextlib.closing(Peer(self._connect(target).remote, target, RECEIVE, copy_pass)) as receiver,
-            self._session.waiting(f"copying from {source} to {target}"),
+            self._session.waiting(f"copying from {source} to {target}", sender.amounts),
         ):
             relay(sender, receiver)
         return sender.sent
@@ -146,6 +146,12 @@ class SshTransport(Transport):
                 yield
             finally:
                 self._locks.remove(held)
+
+    def resume_after(self, error: BaseException) -> bool:
+        if self._session.pool.refusal or not isinstance(error, KeyboardInterrupt | Stopped):
+            return False
+        self._session.pool.stop.clear()
+        return True
 
     def require_locks(self) -> None:
         for held in self._locks:

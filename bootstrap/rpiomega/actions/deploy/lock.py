@@ -117,6 +117,7 @@ def _acquire(master: Remote, name: str, shared: bool) -> subprocess.Popen[bytes]
     output = boundary.Output(holder, master.name, COMMAND_TIMEOUT, MAX_LOGIN_BYTES)
     for line in output.lines():
         if line.endswith(ACQUIRED.encode()):  # a login script may have printed something first
+            master.ended(holder)  # Ctrl-C does not end it, because the command may still have to undo something
             return holder
 
     _release(master, holder)
@@ -143,6 +144,6 @@ def _send(holder: subprocess.Popen[bytes], line: str) -> bool:
     try:
         holder.stdin.write(f"{line}\n".encode())
         holder.stdin.flush()
-    except OSError, ValueError:  # ValueError: Ctrl-C has closed the pipe
+    except OSError, ValueError:  # ValueError: the lock was released
         return False
     return holder.poll() is None

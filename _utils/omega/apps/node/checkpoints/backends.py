@@ -19,13 +19,14 @@ import time
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from omega.apps import naming, shadow, shadow_upload
+from omega.apps import naming, shadow_upload
 from omega.apps.node import replicas
 from omega.apps.node.checkpoints import aside, scope, snapshots
 from omega.apps.node.checkpoints.model import ASIDE, BACKUP, COPY, FAILED, POOL, UPDATE, Checkpoint
 from omega.apps.node.checkpoints.writers import Writers
 from omega.apps.node.runtime import App
 from omega.apps.node.transfer import rsync
+from omega.apps.node.transfer.tree import flush
 from omega.apps.shadow import FICLONE, Base, ShadowCopy, ShadowError
 from omega.apps.trees import Tree
 from omega.core import files, layout, process, units
@@ -76,7 +77,7 @@ class Backend(abc.ABC):
         places = {tree.path: folder + tree.path for tree in _existing(draft.trees)}
         copy = ShadowCopy(places, excluded.__contains__, bases, self._stop_if_cancelled)
         copy.catch_up()
-        shadow.flush([folder])  # so that little is left to write while the app is down
+        flush([folder])  # so that little is left to write while the app is down
         return copy
 
     def _stop_if_cancelled(self, _: object) -> None:
@@ -173,7 +174,7 @@ class LocalCopy(Backend):
         folder = self._directory(draft)
         copy = self._copy or self._shadow_copy(draft, folder)
         copy.complete(writers.held)
-        shadow.flush([folder])
+        flush([folder])
         return replace(draft, location=folder, folders={tree.path: folder for tree in draft.trees})
 
     def delete(self, checkpoint: Checkpoint) -> None:
@@ -253,7 +254,7 @@ class BackupSnapshot(Backend):
                 copy.complete(writers.held)
                 base = self._base.snapshot if self._base else ""
                 files.write(self._note(draft), f"{copy.placeholders} {base}", 0o600)
-                shadow.flush([self._directory(draft)])
+                flush([self._directory(draft)])
                 return replace(draft, location="the node's backups, after its upload")
         writers.stop_all()
         return _with_snapshot(draft, snapshots.save(restic.node_repository(), draft))

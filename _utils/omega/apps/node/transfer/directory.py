@@ -45,20 +45,20 @@ def read_state(path: str) -> DirectoryState:
     return DirectoryState(path, free, has_data=Tree(path).has_files(), size=size, mount_points=mounts.inside(path))
 
 
-def list_changes(path: str, since: Optional[int], final: bool, excluded: Optional[list[str]] = None) -> tree.Changes:
-    """Return `tree.changes` of a directory. `final`: the app is stopped."""
-    return tree.changes(os.path.realpath(path), since, sync=not final, excluded=set(excluded or ()))
+def list_changes(path: str, since: Optional[int], copied: Optional[list[str]], excluded: list[str]) -> tree.Changes:
+    """Return `tree.changes` of a directory."""
+    return tree.changes(os.path.realpath(path), since, set(excluded), copied)
 
 
-def checksum_original(path: str, changed: list[str], excluded: Optional[list[str]] = None) -> tree.Checksum:
-    """Return `tree.checksum` of a directory."""
-    return tree.checksum(os.path.realpath(path), set(changed), set(excluded or ()))
+def checksum_original(path: str, changes: tree.Changes, excluded: list[str]) -> tree.Checksum:
+    """Return `tree.checksum` of a directory, without what a pass skips."""
+    path = os.path.realpath(path)
+    return tree.checksum(path, set(changes.files), tree.find_directories(path, changes.skipped).union(excluded))
 
 
-def checksum_copy(staging: str, changed: list[str]) -> tree.Checksum:
-    """Return `tree.checksum` of the staged copy, as it is stored on the disk."""
-    tree.drop_cache(staging, set(changed))
-    return tree.checksum(staging, set(changed))
+def checksum_copy(staging: str, changes: tree.Changes) -> tree.Checksum:
+    """Return the same of the staged copy, as it is stored on the disk."""
+    return tree.checksum(staging, set(changes.files), tree.find_directories(staging, changes.skipped), uncached=True)
 
 
 def lock_file_of(staging: str) -> str:

@@ -56,6 +56,8 @@ class CopyPass:
     :param verify: compare the checksums of all files, read from the target's disk, and copy those that differ
     :param final: the services are stopped, so no file may change
     :param excluded: paths relative to `path` that are not copied
+    :param skipped: as in `tree.Changes`
+    :param size: the bytes that it will send, if that is known
     """
 
     path: str
@@ -64,6 +66,8 @@ class CopyPass:
     verify: bool = False
     final: bool = False
     excluded: list[str] = field(default_factory=list)
+    skipped: list[str] = field(default_factory=list)
+    size: int = 0
 
     @property
     def options(self) -> list[str]:
@@ -113,11 +117,12 @@ def receive(directory: str, copy: CopyPass, source: int, sink: int) -> int:
     :return: rsync's exit code
     :raises Failure: the file system is nearly full; the copy has been deleted
     """
-    tree.invalidate(directory, None if copy.changed is None else set(copy.changed))
+    skipped = tree.find_directories(directory, copy.skipped)
+    tree.invalidate(directory, None if copy.changed is None else set(copy.changed), skipped)
     if copy.verify:
         tree.drop_cache(directory)
     shell = REMOTE_SHELL.format(input=source, output=sink)
-    options = [*copy.options, *RECEIVER_OPTIONS, *map(exclude_option, copy.excluded)]
+    options = [*copy.options, *RECEIVER_OPTIONS, *map(exclude_option, [*copy.excluded, *skipped])]
     rsync = ["rsync", *options, "--blocking-io", "--rsh", shell, f"source:{DATA}", DATA]
     with subprocess.Popen(
         [*sandbox(directory, writable=True), *rsync],
@@ -133,7 +138,7 @@ def receive(directory: str, copy: CopyPass, source: int, sink: int) -> int:
     if full:  # the source may have lied about the size
         shutil.rmtree(directory, ignore_errors=True)
         raise Failure(f"{copy.path} does not fit: the partial copy was deleted", "free some space (`df -h`)")
-    os.sync()
+    tree.flush([directory])
     return process.returncode
 
 
