@@ -17,7 +17,7 @@ from pathlib import Path
 import click
 
 from rpiomega_lab import state
-from tests.bench import compose, evening, failover, idle, memory, report, setup_time, stack, update
+from tests.bench import compose, evening, failover, home, idle, memory, report, setup_time, stack, update
 from tests.bench.meter import Meter, temporary_lab
 
 # In their order. What each leaves on the cluster, such as a backup disk or apps, stays for the next ones.
@@ -31,7 +31,7 @@ ON_ONE_CLUSTER = {
     "failover": failover.measure,
 }
 # `setup` is last, so that both of its sides have warm download caches.
-SECTIONS = ["evening", *ON_ONE_CLUSTER, "setup"]
+SECTIONS = ["evening", *ON_ONE_CLUSTER, "home", "setup"]
 
 
 @click.command()
@@ -68,6 +68,8 @@ def run_sections(names: list[str]) -> Iterator[tuple[str, dict]]:
         with cluster() as meter:
             for name in shared:
                 yield name, run_section(name, ON_ONE_CLUSTER[name], meter)
+    if "home" in names:
+        yield "home", run_section("home", home.measure)
     if "setup" in names:
         yield "setup", run_section("setup", setup_time.measure)
 

@@ -28,6 +28,30 @@ APPS = {
     "From a power cut of its node to its answer by HTTPS, s": ("failover", "failover"),
     "Twenty apps answer after a power cut of all nodes, s": ("power", "return"),
 }
+HOME_ROWS = {
+    "backup down": "Frozen by `backup now`",
+    "salt backup down": "Frozen by Salt's `backup.run`",
+    "plain backup down": "Down for stop, restic, start",
+    "update down": "Down in `update`",
+    "salt update down": "Down in Salt's `app.update`",
+    "plain update down": "Down in `docker compose up`",
+    "move down": "Down in `move`",
+    "salt move down": "Down in Salt's `app.move`",
+    "export down": "Down in `export`",
+    "import down": "Down in `import`",
+    "restore down": "Down in `restore app`",
+    "plain restart down": "Down for stop and start",
+    "backup": "All of `backup now`",
+    "update": "All of `update`",
+    "move": "All of `move`",
+    "restore file": "All of `restore file`",
+    "restore": "All of `restore app`",
+    "plain restore": "`restic restore`",
+    "own memory": "Memory of a backup's job, MB",
+    "restic memory": "Of its restic, MB",
+    "plain memory": "Of plain restic, MB",
+}
+LARGE = "100,000 files"
 SETUPS = {"ansible": "Ansible", "rpiomega": "`rpiomega up`"}
 SETUP_ROWS = {
     "seconds": "Wall time, s",
@@ -63,6 +87,10 @@ def goals(results: dict) -> list[tuple[str, float, str, str, float]]:
     redeploy = value("redeploy", "app redeploy") - value("redeploy", "plain redeploy")
     update = value("update", "database") - value("update", "plain")
     failover = value("failover", "failover") - value("failover", "restart")
+    frozen = value("home", LARGE, "backup down")
+    frozen_share = frozen / value("home", LARGE, "plain backup down")
+    large_update = value("home", LARGE, "update down") - value("home", LARGE, "plain update down")
+    large_move = value("home", LARGE, "move down") - value("home", LARGE, "plain restart down")
     return [
         ("The first evening", total("evening") / 60, "minutes", "at most", 4),
         ("Its commands, with the installation", commands + 1, "commands", "at most", 5),
@@ -73,6 +101,11 @@ def goals(results: dict) -> list[tuple[str, float, str, str, float]]:
         ("An app's redeployment, against plain Compose", redeploy, "s longer", "at most", 5),
         ("Requests during a stack's redeployment", value("requests", "failed"), "failed", "at most", 0),
         ("An update's downtime with a database of 500 MB, against Compose", update, "s longer", "at most", 10),
+        ("An app with 100,000 files is frozen by a backup", frozen, "s", "at most", 1),
+        ("The same, against stop, restic, start", frozen_share, "times as long", "at most", 0.1),
+        ("Its downtime in an update, against Compose", large_update, "s longer", "at most", 3),
+        ("Its downtime in a move, against a restart", large_move, "s longer", "at most", 4),
+        ("A backup of 30 idle apps", value("home", "idle apps", "backup now, 30 apps"), "s", "at most", 60),
         ("A failover, against the app's restart", failover, "s longer", "at most", 60),
         ("Writes lost in a failover", value("failover", "lost"), "s", "at most", 75),
         ("Apps that return after a power cut, of twenty", value("power", "returned"), "apps", "at least", 20),
@@ -100,12 +133,18 @@ def markdown(results: dict) -> str:
     setups = {}
     for side, heading in SETUPS.items():
         setups[heading] = {SETUP_ROWS[key]: number for key, number in find(results, "setup", side).items()}
+    shapes = {}
+    for title, values in find(results, "home").items():
+        if title != "idle apps":
+            shapes[title] = {label: values[key] for key, label in HOME_ROWS.items()}
     parts = {
         "Goals": goals_table(results),
         "The first evening": _columns({"Wall time, s": evening}),
         "Memory of the master": _columns({"MiB": _with_total(find(results, "memory"))}),
         "An idle manager": _columns(idle),
         "Apps": _columns({"Result": apps}),
+        "A home's data, in seconds": _columns(shapes) if shapes else "",
+        "Idle apps": _columns({"Wall time, s": find(results, "home", "idle apps")}),
         "Setup": _columns(setups),
         "Runs": _runs(results),
     }

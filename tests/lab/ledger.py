@@ -101,8 +101,9 @@ class Write:
 class Writer:
     """Writes to a port of several nodes at once, so that two running copies of an app would both get writes."""
 
-    def __init__(self, lab, nodes, port):
+    def __init__(self, lab, nodes, port, interval=WRITE_INTERVAL):
         self.writes = []
+        self._interval = interval
         self.urls = {node: f"http://{lab.node_address(node)}:{port}" for node in nodes}
         self._stop = threading.Event()
         for node in nodes:
@@ -112,7 +113,7 @@ class Writer:
         self._stop.set()
 
     def _write(self, node):
-        while not self._stop.wait(WRITE_INTERVAL):
+        while not self._stop.wait(self._interval):
             name = secrets.token_hex(8)
             with contextlib.suppress(engine.LabError, http.client.HTTPException):
                 answer = household.request("POST", f"{self.urls[node]}/{name}", 5)

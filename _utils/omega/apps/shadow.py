@@ -128,7 +128,7 @@ class ShadowCopy:
         for _ in range(MAX_LIVE_PASSES):
             flushed = flush(list(self.places))
             started = time.monotonic()
-            self._run_pass()
+            self.run_pass()
             self._flushed = flushed
             self._duration = time.monotonic() - started
             if self._duration < SHORT_PASS or self._duration > 0.7 * previous:
@@ -140,7 +140,7 @@ class ShadowCopy:
         for attempt in range(ATTEMPTS):
             limit = min(max(MIN_HOLD, 2 * self._duration) * 2**attempt, MAX_HOLD)
             with contextlib.suppress(_Overdue), hold():
-                self._run_pass(time.monotonic() + limit)
+                self.run_pass(time.monotonic() + limit)
                 return
             self.catch_up()
         cause = f"the files in {', '.join(self.places)} change too fast to be copied in a pause of {limit:.0f} s"
@@ -148,7 +148,8 @@ class ShadowCopy:
 
     # -- one pass ------------------------------------------------------------------------------------------
 
-    def _run_pass(self, deadline: float | None = None) -> None:
+    def run_pass(self, deadline: float | None = None) -> None:
+        """Update the copy once. `deadline`: the `time.monotonic` at which a hold ends."""
         self._deadline = deadline
         self._links = {}
         self._read = 0

@@ -95,9 +95,8 @@ def restore_into(
     """
     os.makedirs(target, mode=0o700, exist_ok=True)
     try:
-        restic.run(
-            repository, [*restore_arguments(snapshot, path), "--sparse", "--verify", "--target", target], on_event
-        )
+        options = ["--sparse", "--verify", "--delete", "--target", target]
+        restic.run(repository, [*restore_arguments(snapshot, path), *options], on_event)
     except ResticError as error:
         raise _as_not_found(error, snapshot, path) or error from None
     restored = os.path.join(target, os.path.basename(path))

@@ -22,7 +22,7 @@ from omega.docker.engine import api_errors
 from omega.repository import catalog
 from omega.repository.errors import RestoreError, disk_errors
 from omega.repository.restic import Repository
-from omega.restore import fetch, ssh_keys, swap
+from omega.restore import fetch, seed, ssh_keys, swap
 from omega.restore.common import RestoreOptions, RestoreReport, progress_callback
 from omega.restore.destinations import Destinations, refuse_app_data, remove_privileges, resolve_parent
 
@@ -149,6 +149,8 @@ def restore_app_file(
         staging = f"{layout.APP_DATA}/{STAGING}"
         files.remove_tree(staging)
         try:
+            os.makedirs(staging, mode=0o700)
+            seed.from_live(Tree(path), f"{staging}/{os.path.basename(source)}", size["bytes"])
             progress = progress_callback(dirs, path, size["bytes"])
             restored_path = fetch.restore_into(history.source(snapshot), snapshot, source, staging, progress)
             report.actions += remove_privileges(restored_path)

@@ -33,7 +33,7 @@ from omega.core.service_data import within
 from omega.docker.engine import api_errors
 from omega.repository import catalog, manifest, restic
 from omega.repository.errors import RestoreError, disk_errors
-from omega.restore import additions, app_data, dump, fetch, ssh_keys, volume
+from omega.restore import additions, app_data, dump, fetch, seed, ssh_keys, volume
 from omega.restore.app_data import SavedData, without_links
 from omega.restore.common import progress_callback
 from omega.restore.destinations import Destinations, copy_reserved, remove_privileges
@@ -187,6 +187,7 @@ class Staging:
             fetch.require_space(part.work, required[device], part.tree.path, hint)
         for part, size in zip(parts, sizes):
             if not part.item.is_dump:
+                seed.from_live(part.tree, part.restored(part.tree.path), required[os.stat(part.work).st_dev])
                 progress = progress_callback(self.dirs, part.tree.path, size)
                 app_data.download(part.item.snapshot, [part.source], part.root, ["--verify", "--delete"], progress)
                 _report(remove_privileges(part.restored(part.tree.path)))  # before a dump's container mounts it

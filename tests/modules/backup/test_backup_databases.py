@@ -11,6 +11,7 @@ from backup_site import entry
 from dockerds import missing
 
 from omega.core.polling import until
+from omega.repository import restic
 from omega.restore import drill
 from omega.restore import volume as restore_volume
 from omega.restore.common import RestoreOptions
@@ -48,6 +49,14 @@ MADE = {
     "mariadb": ["mariadb", "-u", "root", "-e", "create database app; set password = password('secret of the root')"],
     "sqlite": ["true"],
 }
+# Recovers the files, and checks all tables and indexes. Each transaction of pgbench adds one amount to both tables.
+CHECK_POSTGRES = """
+mkdir -p /run/postgresql && cd /var/lib/postgresql/data && chown postgres /run/postgresql . && rm postmaster.pid
+su postgres -c 'pg_ctl start --wait --silent --log=/run/postgresql/log -D .'
+pg_amcheck -U postgres --install-missing --heapallindexed app
+psql -U postgres -At app -c 'select coalesce(sum(delta), 0) = (select sum(abalance) from pgbench_accounts), count(*)
+    from pgbench_history'
+"""
 
 
 def recipes():
@@ -71,8 +80,8 @@ def databases(daemon):
 class Database:
     """A database in a container with the labels of its recipe, and a table of ROWS rows."""
 
-    def __init__(self, node, name, tag):
-        self.node, self.name, self.tag, self.recipe = node, name, tag, recipes()[name]
+    def __init__(self, node, name, tag, **changes):
+        self.node, self.name, self.tag, self.recipe = node, name, tag, recipes()[name] | changes
         self.volume = node.volume()
         self.place = self.recipe["volumes"][0].partition(":")[2]
         self.start()
@@ -118,6 +127,28 @@ def test_the_dump_of_a_corrupt_database_fails(node, databases):
     assert not saved["ok"]
     assert "dump" in saved["message"]
     assert len(node.snapshots(f"group={database.group}")) == 1
+
+
+def test_postgres_passes_its_checks_in_fifty_backups_under_a_writer(node, databases):
+    database = Database(node, "postgres", databases, labels={})
+    database.do(["pgbench", "-U", "postgres", "--initialize", "app"])
+    database.container.exec_run(["pgbench", "-U", "postgres", "--time=3600", "--rate=200", "app"], detach=True)
+    copy = node.volume()
+    transactions = []
+    for _ in range(50):
+        saved = entry(node.run(only=[database.group]), database.group)
+        assert (saved["ok"], saved["mode"]) == (True, "pause")
+        source = f"{saved['snapshot']}:{node.path(database.volume)}"
+        restic.run(node.repository, ["restore", source, "--delete", "--target", str(node.path(copy))])
+        node.path(copy).chmod(0o700)
+        mounts = {copy.name: {"bind": database.place, "mode": "rw"}}
+        output = node.client.containers.run(
+            databases, ["sh", "-ec", CHECK_POSTGRES], network_mode="none", volumes=mounts, remove=True
+        )
+        is_balanced, count = output.decode().split()[-1].split("|")
+        assert is_balanced == "t"
+        transactions.append(int(count))
+    assert transactions == sorted(set(transactions))
 
 
 def test_the_docs_have_a_recipe_for_each_database():

@@ -24,7 +24,7 @@ from omega.apps.version import AppVersion, keep_in_folder
 from omega.backup import history, releases
 from omega.core import files, layout, rpc
 from omega.plans import backups
-from omega.repository import catalog
+from omega.repository import catalog, restic
 from omega.restore import additions, app_data, fetch, saved_media
 from omega.restore.common import RestoreOptions
 from omega.restore.file import restore_file
@@ -127,6 +127,40 @@ def test_the_trees_are_staged_exactly_and_without_the_neighbours_data(shop):
     assert backup_repository.picture(shop.place(shop.folder)) == backup_repository.picture(shop.folder)
     with restore_fails("not_found"):
         shop.stage(Tree(f"{shop.media}/cache"))
+
+
+def test_only_what_differs_is_downloaded_and_nothing_of_the_present_data_stays(shop, monkeypatch):
+    media = shop.media
+    (media / "large").write_bytes(os.urandom(3 << 20))
+    names = ("rewritten", "pipe", "link", "folder", "linked", "attributes", "was a folder/file", "odd \udcff/file")
+    for name in names:
+        files.write(f"{media}/{name}", "saved")
+    saved = backup_repository.picture(media)
+    shop.back_up()
+
+    status = (media / "rewritten").stat()
+    (media / "rewritten").write_text("newer")
+    os.utime(media / "rewritten", ns=(status.st_atime_ns, status.st_mtime_ns))
+    for name in ("pipe", "link", "folder", "linked", "was a folder"):
+        files.remove_tree(str(media / name))
+    os.mkfifo(media / "pipe")
+    (media / "link").symlink_to(media / "film")
+    os.link(media / "film", media / "linked")
+    os.setxattr(media / "attributes", "user.new", b"new")
+    os.chmod(media / "attributes", 0o4777)
+    for name in ("folder/new", "was a folder", "new/new", "odd \udcff/new", "new \udcff"):
+        files.write(f"{media}/{name}", "new")
+    events = []
+    run = restic.run
+    monkeypatch.setattr(restic, "run", lambda *arguments, **options: noted(events, run(*arguments, **options)))
+    shop.stage(Tree(str(media)))
+    assert backup_repository.picture(shop.place(media)) == saved
+    assert max(event.get("bytes_skipped", 0) for event in events) >= 3 << 20
+
+
+def noted(events, result):
+    events += result
+    return result
 
 
 def test_a_dump_is_loaded_into_the_staged_folder_and_reaches_no_live_data(shop):

@@ -50,11 +50,12 @@ def test_sections_share_one_cluster_and_a_failed_one_has_no_verdict(tmp_path, mo
     monkeypatch.delenv("RPIOMEGA_LAB", raising=False)
     monkeypatch.setattr(bench, "cluster", cluster)
     monkeypatch.setattr(bench.evening, "measure", stand_in("evening"))
+    monkeypatch.setattr(bench.home, "measure", stand_in("home"))
     monkeypatch.setattr(bench.setup_time, "measure", stand_in("setup"))
     monkeypatch.setattr(bench, "ON_ONE_CLUSTER", {name: stand_in(name) for name in bench.ON_ONE_CLUSTER})
     done = CliRunner().invoke(bench.main, ["--output", str(tmp_path)])
 
-    assert events == ["evening", "cluster", *bench.ON_ONE_CLUSTER, "removed", "setup"]
+    assert events == ["evening", "cluster", *bench.ON_ONE_CLUSTER, "removed", "home", "setup"]
     assert done.exit_code == 1
     results = json.loads((tmp_path / "results.json").read_text())
     assert [name for name, result in results.items() if not result["values"]] == ["requests"]

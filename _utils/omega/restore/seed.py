@@ -1,0 +1,42 @@
+"""Copies the present files to where restic will restore a backup, so that it downloads only the parts that differ."""
+
+from __future__ import annotations
+
+import os
+import stat
+
+from omega.apps.node.transfer.tree import attribute_names, walk
+from omega.apps.shadow import ShadowCopy, ShadowError
+from omega.apps.trees import Tree, is_directory
+from omega.core import files
+from omega.restore.fetch import MARGIN
+
+
+def from_live(tree: Tree, target: str, reserved: int) -> None:
+    """
+    Copy a directory to `target`, unless that exists. Restore with ``--delete``; restic compares each file's content.
+
+    The backup does not depend on it, so nothing is copied of data that is unreadable or does not fit.
+
+    :param reserved: the bytes that must stay free for the download
+    """
+    if os.path.lexists(target) or not is_directory(tree.path) or os.path.realpath(tree.path) != tree.path:
+        return
+    try:
+        size = sum(status.st_blocks * 512 for _, status in tree.files())
+        if size + reserved + MARGIN <= files.free_bytes(target):
+            ShadowCopy({tree.path: target}, lambda path: not tree.covers(path)).run_pass()
+            _keep_only_content(target)
+    except (ShadowError, OSError):
+        files.remove_tree(target)
+
+
+def _keep_only_content(root: str) -> None:
+    """restic would open a pipe or a device, and its new files would inherit a directory's default ACL."""
+    for path, status in walk(root):
+        full_path = f"{root}/{path}"
+        if stat.S_ISDIR(status.st_mode) or (stat.S_ISREG(status.st_mode) and status.st_nlink == 1):
+            for name in attribute_names(full_path):
+                os.removexattr(full_path, name)
+        else:
+            os.unlink(full_path)
