@@ -17,7 +17,7 @@ packages.{{ state }}:
   pkg.installed:
     - pkgs: {{ names | unique | list | json }}
     - install_recommends: False
-    {#- Seconds. On a new node, the state docker has just updated the package lists. #}
+    {#- Seconds. On a new node, the state docker has just updated the package lists; those before it cannot tell. #}
     - cache_valid_time: 900
     - aggregate: {{ state == 'development' }}
     - require:

@@ -29,7 +29,6 @@ wifi.package:
   pkg.installed:
     - name: iw
     - install_recommends: False
-    - cache_valid_time: 900
 
 {#- A reload keeps the connection. #}
 wifi.network_manager:

@@ -13,7 +13,6 @@ import contextlib
 import errno
 import fcntl
 import os
-import shutil
 import stat
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -21,6 +20,7 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 
 from omega.apps.node.transfer.tree import attribute_names, flush, is_recent
+from omega.core import files
 from omega.core.errors import ClassifiedFailure
 
 BLOCK = 1 << 17  # bytes that are compared at a time
@@ -336,11 +336,7 @@ class ShadowCopy:
             forgotten = pending.pop()
             self._placeholders.discard(hash(forgotten))
             pending += [f"{forgotten}/{child}" for child in self._index.pop(forgotten, ()) if child]
-        with contextlib.suppress(FileNotFoundError):
-            if stat.S_ISDIR(os.lstat(copy).st_mode):
-                shutil.rmtree(copy)
-            else:
-                os.unlink(copy)
+        files.remove_tree(copy)
         del known[name]
 
     def _check(self) -> None:

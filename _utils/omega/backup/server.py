@@ -10,6 +10,7 @@ directory, which stays on the disk whatever happens to the mount point, so no ba
 from __future__ import annotations
 
 import contextlib
+import ctypes
 import json
 import os
 import select
@@ -27,6 +28,7 @@ from omega.repository import backup_disk, confinement
 
 POLL_INTERVAL = 10  # seconds; a change of the mount table is noticed at once
 HANG_TIMEOUT = 120  # seconds
+_MFD_CLOEXEC = 1  # memfd_create(2)
 
 
 @dataclass(frozen=True)
@@ -136,13 +138,21 @@ def _start(command: list[str], secrets: dict[str, str], storage: Storage) -> sub
     with contextlib.ExitStack() as stack:
         descriptors = {}
         for option, content in secrets.items():  # in memory, because the server's user depends on the disk
-            descriptors[option] = os.memfd_create("secret")  # noqa: TID251 - this runs on the system's Python
+            descriptors[option] = _memory_file()
             stack.callback(os.close, descriptors[option])
             os.write(descriptors[option], content.encode())
         options = [f"{option}=/proc/self/fd/{descriptor}" for option, descriptor in descriptors.items()]
         return subprocess.Popen(
             [*unprivileged, *command, *options], pass_fds=[*descriptors.values()], preexec_fn=lambda: _enter(storage)
         )
+
+
+def _memory_file() -> int:
+    """Return a descriptor. A Python that is built for an old glibc, like conda-forge's, lacks `os.memfd_create`."""
+    descriptor = ctypes.CDLL(None, use_errno=True).memfd_create(b"secret", _MFD_CLOEXEC)
+    if descriptor < 0:
+        raise OSError(number := ctypes.get_errno(), os.strerror(number))
+    return descriptor
 
 
 def _enter(storage: Storage) -> None:

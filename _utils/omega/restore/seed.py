@@ -6,9 +6,10 @@ import os
 import stat
 
 from omega.apps.node.transfer.tree import attribute_names, walk
-from omega.apps.shadow import ShadowCopy, ShadowError
+from omega.apps.shadow import ShadowCopy
 from omega.apps.trees import Tree, is_directory
 from omega.core import files
+from omega.core.errors import Failure
 from omega.restore.fetch import MARGIN
 
 
@@ -27,7 +28,7 @@ def from_live(tree: Tree, target: str, reserved: int) -> None:
         if size + reserved + MARGIN <= files.free_bytes(target):
             ShadowCopy({tree.path: target}, lambda path: not tree.covers(path)).run_pass()
             _keep_only_content(target)
-    except (ShadowError, OSError):
+    except (Failure, OSError):
         files.remove_tree(target)
 
 

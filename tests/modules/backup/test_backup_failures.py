@@ -30,9 +30,10 @@ def bare(tmp_path):
 
 @pytest.mark.parametrize("ended", [KeyboardInterrupt, SystemExit, RuntimeError])
 def test_a_run_terminated_after_its_first_group_fails(bare, monkeypatch, ended):
-    def group(context, item):
+    def group(context, item, targets):
         if item.name == "files":
-            return {"name": "files", "mode": "hot", "snapshot": "a", "files": 1, "ok": True, "message": ""}
+            saved = {"name": "files", "mode": "hot", "snapshot": "a", "files": 1, "ok": True, "message": ""}
+            return {target.repository.target: saved for target in targets}
         raise ended("enough")
 
     monkeypatch.setattr(save, "save_group", group)
@@ -45,7 +46,7 @@ def test_a_run_terminated_after_its_first_group_fails(bare, monkeypatch, ended):
 
 
 def test_a_run_gives_a_hint_for_each_failed_group(bare, monkeypatch):
-    def group(context, item):
+    def group(context, item, targets):
         raise ResticError("unreadable", "broken", f"repair {item.name}")
 
     monkeypatch.setattr(save, "save_group", group)

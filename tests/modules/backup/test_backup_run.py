@@ -150,6 +150,7 @@ def test_all_targets_share_one_pause_in_which_restic_does_not_run(node, far, mon
     monkeypatch.setattr(save.quiesce, "paused", lambda *arguments: pauses.append(1) or paused(*arguments))
     monkeypatch.setattr(restic, "run", watched)
     report = node.run(only=[f"volume:{volume.name}"])
+    monkeypatch.setattr(restic, "run", run)
     os.close(live)
     assert (report["ok"], pauses) == (True, [1]), report
     assert entry(report, f"volume:{volume.name}")["bytes_added"] > len(content)
