@@ -42,6 +42,7 @@ _TARGET_FAULTS = frozenset({"unreachable", "busy", "no_space", "no_repository"})
 GRACE_TIME = 10.0  # seconds for which a restore or a release waits, so that a short backup need not begin again
 FAR_TARGET_TIME = 1800.0  # seconds of uploads to the bucket, after which it gets a run of its own, after the disk's
 MAX_UPLOAD_TIME = 86400.0  # seconds of that run, after which the disk is due again
+MEASURE_INTERVAL = 7 * 86400  # seconds; the master's retention shrinks a repository once a week
 _QUERY_TIMEOUT = 1800  # seconds to read the repository's size or keys
 _DUMP_IDLE_TIMEOUT = 3600  # seconds that a dump command may stay silent
 
@@ -125,8 +126,10 @@ class _Run:
                 backup_requests.remove(dirs.requests, request)
         _ping(self._settings, "" if report["ok"] else "/fail")
         for item in reversed(targets):  # the node's `stored` is that of the nearest
-            if any(group["ok"] for group in self._reports[item.target]["groups"]):
-                _record_repository_facts(dirs, self._settings, with_key_hint(item, dirs))
+            groups = self._reports[item.target]["groups"]
+            if any(group["ok"] for group in groups):
+                added = sum(group.get("bytes_added", 0) for group in groups)
+                _record_repository_facts(dirs, self._settings, with_key_hint(item, dirs), added)
         if repairable and not self._reports[DISK].get("unavailable"):
             for other in repairable.values():  # last, so that no other node can delay the master's backup
                 repair.attempt(other)
@@ -372,21 +375,33 @@ def prepare(
     return save.Target(repository, sorted([*own, *precopies], key=catalog.time_of))
 
 
-def _record_repository_facts(dirs: BackupDirs, settings: BackupSettings, repository: restic.Repository) -> None:
+def _record_repository_facts(
+    dirs: BackupDirs, settings: BackupSettings, repository: restic.Repository, added: int
+) -> None:
     """Record the repository's snapshots, its size and the ID of this node's key. A failure keeps the old values."""
     with contextlib.suppress(ResticError):
         # Without a lock, so that the backup does not wait for the master's prune.
         inventory.record(
             dirs, settings, repository, restic.snapshots(repository, [catalog.TAG], lock=False), time.time()
         )
-        for event in restic.run(repository, ["stats", "--mode", "raw-data", "--no-lock"], timeout=_QUERY_TIMEOUT):
-            if "total_size" in event:
-                state.update(dirs.state_file, stored=event["total_size"])
-                state.update_target(dirs.state_file, repository.target, stored=event["total_size"])
+        _record_size(dirs, repository, added)
         if not repository.key:
             for key in restic.run(repository, ["key", "list", "--no-lock"], timeout=_QUERY_TIMEOUT):
                 if key.get("current"):
                     state.update_target(dirs.state_file, repository.target, key=key["id"])
+
+
+def _record_size(dirs: BackupDirs, repository: restic.Repository, added: int) -> None:
+    """Add a run's bytes to the repository's size. To measure that, restic reads each directory of each snapshot."""
+    known = state.read_target(dirs.state_file, repository.target)
+    measured = known.get("measured", 0)
+    stored = known.get("stored", 0) + added
+    if not 0 <= time.time() - measured < MEASURE_INTERVAL:
+        events = restic.run(repository, ["stats", "--mode", "raw-data", "--no-lock"], timeout=_QUERY_TIMEOUT)
+        stored = sum(event.get("total_size", 0) for event in events)
+        measured = int(time.time())
+    state.update(dirs.state_file, stored=stored)
+    state.update_target(dirs.state_file, repository.target, stored=stored, measured=measured)
 
 
 def _error_entry(item: BackupGroup, error: Exception) -> dict[str, Any]:

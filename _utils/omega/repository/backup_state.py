@@ -44,6 +44,7 @@ TargetState = Annotated[
         repository=str,
         key=str,  # the ID of the node's key in the repository
         stored=int,  # bytes
+        measured=Timestamp,  # of `stored`, to which the later runs have added their uploads
         success=Timestamp,  # of the last complete backup
         ok=bool,  # this and the following keys describe the last run
         unavailable=bool,  # the target was absent, full or failing

@@ -150,7 +150,7 @@ def restore_app_file(
         files.remove_tree(staging)
         try:
             os.makedirs(staging, mode=0o700)
-            seed.from_live(Tree(path), f"{staging}/{os.path.basename(source)}", size["bytes"])
+            seed.from_live(Tree(path), f"{staging}/{os.path.basename(source)}", size["bytes"], history.source(snapshot))
             progress = progress_callback(dirs, path, size["bytes"])
             restored_path = fetch.restore_into(history.source(snapshot), snapshot, source, staging, progress)
             report.actions += remove_privileges(restored_path)

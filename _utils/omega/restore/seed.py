@@ -4,16 +4,21 @@ from __future__ import annotations
 
 import os
 import stat
+from collections.abc import Iterable
 
 from omega.apps.node.transfer.tree import attribute_names, walk
 from omega.apps.shadow import ShadowCopy
 from omega.apps.trees import Tree, is_directory
 from omega.core import files
 from omega.core.errors import Failure
+from omega.repository.backup_targets import DISK
+from omega.repository.restic import Repository
 from omega.restore.fetch import MARGIN
 
+SMALL_FILE = 100_000  # bytes; the backup disk delivers a smaller file sooner than it is copied and compared
 
-def from_live(tree: Tree, target: str, reserved: int) -> None:
+
+def from_live(tree: Tree, target: str, reserved: int, repository: Repository) -> None:
     """
     Copy a directory to `target`, unless that exists. Restore with ``--delete``; restic compares each file's content.
 
@@ -23,13 +28,24 @@ def from_live(tree: Tree, target: str, reserved: int) -> None:
     """
     if os.path.lexists(target) or not is_directory(tree.path) or os.path.realpath(tree.path) != tree.path:
         return
+    smallest = SMALL_FILE if repository.target == DISK else 1
     try:
-        size = sum(status.st_blocks * 512 for _, status in tree.files())
-        if size + reserved + MARGIN <= files.free_bytes(target):
-            ShadowCopy({tree.path: target}, lambda path: not tree.covers(path)).run_pass()
+        sizes = {path: status.st_size for path, status in tree.files() if status.st_size >= smallest}
+        if sizes and sum(sizes.values()) + reserved + MARGIN <= files.free_bytes(target):
+            wanted = _with_parents(sizes)
+            ShadowCopy({tree.path: target}, lambda path: path not in wanted).run_pass()
             _keep_only_content(target)
     except (Failure, OSError):
         files.remove_tree(target)
+
+
+def _with_parents(paths: Iterable[str]) -> set[str]:
+    found: set[str] = set()
+    for path in paths:
+        while path not in found:
+            found.add(path)
+            path = os.path.dirname(path)
+    return found
 
 
 def _keep_only_content(root: str) -> None:

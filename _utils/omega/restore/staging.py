@@ -187,7 +187,8 @@ class Staging:
             fetch.require_space(part.work, required[device], part.tree.path, hint)
         for part, size in zip(parts, sizes):
             if not part.item.is_dump:
-                seed.from_live(part.tree, part.restored(part.tree.path), required[os.stat(part.work).st_dev])
+                reserved = required[os.stat(part.work).st_dev]
+                seed.from_live(part.tree, part.restored(part.tree.path), reserved, history.source(part.item.snapshot))
                 progress = progress_callback(self.dirs, part.tree.path, size)
                 app_data.download(part.item.snapshot, [part.source], part.root, ["--verify", "--delete"], progress)
                 _report(remove_privileges(part.restored(part.tree.path)))  # before a dump's container mounts it

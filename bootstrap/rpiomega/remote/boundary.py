@@ -159,6 +159,9 @@ def abort(process: subprocess.Popen[bytes]) -> None:
     process.kill()
     process.wait()
     _close_output(process)
+    if process.stdin:
+        with contextlib.suppress(OSError):  # or else Python prints this error when it finalizes the unsent bytes
+            process.stdin.close()
 
 
 def _close_output(process: subprocess.Popen[bytes]) -> None:

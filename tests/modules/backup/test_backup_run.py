@@ -57,6 +57,22 @@ def test_directories_and_volumes_are_saved_with_a_manifest(node):
     assert node.state()["success"] == report["ended"]
 
 
+def test_the_repository_is_measured_only_once_a_week(node, monkeypatch):
+    volume = node.volume()
+    node.run()
+    commands = []
+    run = restic.run
+    monkeypatch.setattr(restic, "run", lambda *given, **options: commands.append(given[1][0]) or run(*given, **options))
+    (node.path(volume) / "data").write_bytes(os.urandom(3_000_000))
+    node.run()
+    assert "stats" not in commands
+    assert 3_000_000 < node.state()["stored"] < 3_100_000
+    monkeypatch.setattr("omega.backup.run.MEASURE_INTERVAL", 0)
+    node.run()
+    assert "stats" in commands
+    assert 3_000_000 < node.state()["stored"] < 3_100_000
+
+
 def test_a_second_run_without_a_change_adds_little(node):
     volume = node.volume()
     (node.path(volume) / "data").write_bytes(os.urandom(3_000_000))
