@@ -142,4 +142,5 @@ def _used_subnets(client: docker.DockerClient) -> list[ipaddress.IPv4Network]:
             networks.append(ipaddress.ip_network(text, strict=False))
         except ValueError:
             continue
-    return [network for network in networks if network.version == 4 and network.prefixlen >= MIN_PREFIX]
+    ipv4 = [network for network in networks if isinstance(network, ipaddress.IPv4Network)]
+    return [network for network in ipv4 if network.prefixlen >= MIN_PREFIX]

@@ -4,7 +4,7 @@ import shutil
 from pathlib import Path
 from types import SimpleNamespace
 
-from omega.apps import naming, shadow
+from omega.apps import naming
 from omega.apps.node import journal, lease, local_names, logs, preflight, readiness, replicas, runtime
 from omega.apps.node.images import durable_pull, registry
 from omega.apps.node.runtime import App, AppError
@@ -85,7 +85,7 @@ class SimulatedNode:
         monkeypatch.setattr(layout, "BACKUP_FOLDER", str(root / "backup-folder"))
         monkeypatch.setattr(layout, "BACKUP_SETTINGS", str(root / "backup.json"))
         monkeypatch.setattr("os.sync", lambda: None)
-        monkeypatch.setattr(shadow, "_LIBC", SimpleNamespace(syncfs=lambda descriptor: 0))
+        monkeypatch.setattr("omega.apps.node.transfer.tree._LIBC", SimpleNamespace(syncfs=lambda descriptor: 0))
         monkeypatch.setattr(durable_pull, "_sync", lambda: None)
         monkeypatch.setattr("os.fsync", lambda descriptor: None)
         monkeypatch.setattr(runtime.local_api, "request", self._request)

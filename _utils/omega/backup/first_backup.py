@@ -82,6 +82,17 @@ def reason_to_wait(request: BackupRequest, groups: Sequence[BackupGroup], snapsh
     return ""
 
 
+def in_order(groups: Sequence[BackupGroup], app: str) -> list[BackupGroup]:
+    """
+    Return an app's groups in the order of their backup.
+
+    A run counts as a backup of an app only if it has the app's folder, so that follows all other data that a restore
+    replaces. Libraries come last, and so have each file that a database names.
+    """
+    folder = naming.folder_of(app)
+    return sorted(groups, key=lambda group: (group.is_library, any(item.name == folder for item in group.volumes)))
+
+
 def _select(plan: BackupPlan, request: BackupRequest) -> BackupPlan:
     """Return the part of a node's plan for a request. A disk below one of its bind mounts has a group of its own."""
     names = [volume.name for group in plan.groups for volume in group.volumes]
@@ -142,9 +153,7 @@ class _FirstBackup:
 
     def _save_groups(self, context: save.RunContext, plan: BackupPlan, targets: list[save.Target]) -> None:
         """Save the groups. A target gets no further one after a failure."""
-        # A run counts as a backup of an app only if it has the app's folder, so an incomplete one never does.
-        folder = naming.folder_of(self._request.name)
-        groups = sorted(plan.groups, key=lambda group: any(volume.name == folder for volume in group.volumes))
+        groups = in_order(plan.groups, self._request.name)
         entries: dict[str, list[dict[str, Any]]] = {target.repository.target: [] for target in targets}
         with contextlib.closing(releases.ReleaseLocks(groups)) as locks:
             for group in groups:

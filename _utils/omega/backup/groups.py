@@ -50,6 +50,7 @@ class BackupGroup:
     containers: tuple[Container, ...] = ()  # the containers that use the volumes
     dump: str = ""  # dump command
     warnings: tuple[str, ...] = ()  # reported to the user; the group is still saved
+    is_library: bool = False  # its files are named by a database of an earlier group
 
 
 @dataclass(frozen=True)

@@ -359,7 +359,8 @@ def _add_group(members: list[Volume], mode: str, users: _Users, warnings: tuple[
     if mode != "dump":
         all_paths = dict.fromkeys(map(volume_path, members))
         paths = tuple(path for path in all_paths if not any(paths_below(other, [path]) for other in all_paths))
-        draft.groups.append(BackupGroup(name, mode, paths, tuple(members), containers=containers, warnings=warnings))
+        group = BackupGroup(name, mode, paths, tuple(members), containers=containers, warnings=warnings)
+        draft.groups.append(replace(group, is_library=mode == "hot" and set(paths) <= set(draft.facts.libraries)))
         return
     dumpable = [item for item in containers if item.labels.get(f"{LABEL}.dump")]
     running = [item for item in dumpable if item.status == "running"]

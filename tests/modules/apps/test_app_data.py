@@ -2,6 +2,7 @@
 
 import dataclasses
 import json
+import signal
 
 import app_site
 import docker.errors
@@ -148,6 +149,20 @@ def test_the_same_command_completes_an_interrupted_move(site, app):
     assert "newer" in app.log()
     assert app.running() == "1 a"
     assert not site["pi1"].path(app.data).exists()
+
+
+@pytest.mark.cluster
+def test_an_app_starts_again_after_ctrl_c_in_its_move(site, app):
+    app.deploy("--node=pi1")
+    app.wait_supervised()
+    log = app.log()
+    with site.process("move", app.name, "--to=pi2", "--yes") as process:
+        site.wait("the stop", lambda: app.log()[-1] == "stop")
+        process.send_signal(signal.SIGINT)
+        assert process.wait(app_site.TIMEOUT) == 130
+    assert app.running() == "1 a"
+    assert app.log() == [*log, "stop", "start 1 a"]
+    assert app.containers(site["pi2"]) == []
 
 
 def test_a_move_does_not_overwrite_data_on_the_target(site, deployed):

@@ -98,6 +98,15 @@ def test_the_selection_is_that_of_the_states(highstate, settings, name):
     assert selected.docker.uris["trixie"] == repository["uri"]
 
 
+def test_no_state_trusts_the_package_lists_of_a_blank_board(highstate):
+    """Salt judges them by the mtime of their directory, which is recent if the board's clock is that of its image."""
+    site, settings = site_with(EVERYTHING)
+    chunks = highstate(settings, "pi4", site.monitoring_deputy)
+    before_docker = chunks[: [chunk["__id__"] for chunk in chunks].index("docker.repository")]
+    assert "upgrades.package" in [chunk["__id__"] for chunk in before_docker]
+    assert [chunk["__id__"] for chunk in before_docker if "cache_valid_time" in chunk] == []
+
+
 def test_the_sites_own_packages_are_left_to_their_state_which_starts_their_daemons():
     site, _ = site_with({**EVERYTHING, "packages": {"extra": ["haproxy"], "roles": {"master": ["prometheus"]}}})
     selected = packages.preinstall(site, site.master)

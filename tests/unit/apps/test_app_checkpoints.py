@@ -106,6 +106,18 @@ def cancel(seconds):
     raise Cancelled
 
 
+@pytest.mark.parametrize(("image", "rolls_back"), [("unhealthy", False), ("crashing", True)])
+def test_a_first_version_that_has_never_worked_is_returned_to_only_from_another_image(node, image, rolls_back):
+    first = version_of("unhealthy")
+    release.activate(first, ReleaseOptions(0))
+    node.containers["web"]["Status"] = "Up (unhealthy)"
+    second = version_of(image, service={"environment": {"PASSWORD": "corrected"}})
+    trees = proposals.for_update(second).trees
+    release.activate(second, ReleaseOptions(0, COPY, trees, release=time.time(), may_retry=True))
+    assert node.app.installed() == (first if rolls_back else second)
+    assert bool(store.read_all("shop")) == rolls_back
+
+
 @pytest.mark.parametrize(("kind", "small_size"), [(COPY, 0), (BACKUP, 0), (BACKUP, 10**6)])
 def test_the_data_returns_as_it_was_at_the_stop_and_nothing_else_changes(node, tmp_path, monkeypatch, kind, small_size):
     monkeypatch.setattr(shadow_upload, "SMALL_SIZE", small_size)

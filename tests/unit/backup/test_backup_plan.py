@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from omega.backup import config_files, retention
+from omega.backup import config_files, first_backup, retention
 from omega.backup import facts as node_facts
 from omega.backup.facts import BackupFacts, Container, PathInfo, Volume
 from omega.backup.plan import plan
@@ -527,11 +527,14 @@ def test_two_databases_with_data_of_their_own_are_both_dumped_though_all_else_is
     assert {one.containers[0].name for one in groups if one.dump} == {"shop", "wiki"}
 
 
-def test_a_library_is_not_paused_and_follows_the_database_that_names_its_files():
+def test_a_library_is_not_paused_and_follows_the_database_that_names_its_files(monkeypatch):
     made = [volume("albums"), volume("db")]
     here = facts(made, [container("a", "albums", "db")], libraries=(made[0].path,))
     groups = [(item.name, item.mode) for item in plan(here, BackupSettings("pi1")).groups if item.volumes]
     assert groups == [("volume:db", "pause"), ("volume:albums", "hot")]
+    monkeypatch.setattr("omega.apps.naming.folder_of", lambda app: "db")
+    first = first_backup.in_order([item for item in plan(here, BackupSettings("pi1")).groups if item.volumes], "a")
+    assert [item.name for item in first] == ["volume:db", "volume:albums"]
     labelled = replace(here, containers=(container("a", "albums", "db", labels={"": "pause"}),))
     assert [item.mode for item in plan(labelled, BackupSettings("pi1")).groups if item.volumes] == ["pause"]
 

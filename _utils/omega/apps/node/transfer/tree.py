@@ -32,6 +32,7 @@ MAX_SKIPPED_PATH = 200  # characters
 LOCAL_ATTRIBUTES = ("security.selinux", "btrfs.*", "system.nfs4_*", "trusted.SGI_ACL_*")
 CAPABILITIES = "security.capability"
 _COARSE_CLOCK = 5  # CLOCK_REALTIME_COARSE, from which Linux takes the timestamps of files
+_LIBC = ctypes.CDLL(None, use_errno=True)
 
 
 @dataclass(frozen=True)
@@ -176,7 +177,7 @@ def flush(paths: Iterable[str]) -> int:
     for path in filter(os.path.exists, paths):
         descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
         try:
-            if ctypes.CDLL(None, use_errno=True).syncfs(descriptor):
+            if _LIBC.syncfs(descriptor):
                 raise OSError(number := ctypes.get_errno(), os.strerror(number), path)
         finally:
             os.close(descriptor)
