@@ -23,10 +23,10 @@ from rpiomega_lab import state, usb_disk
 from tests.bench import compose
 from tests.bench.meter import Meter, temporary_lab
 from tests.lab import ledger
-from tests.lab.lab_cluster import BUCKET
 
 NODE, DISK_NODE = "rpiomega-3", "rpiomega-2"
 PORT = 8321
+BUCKET = "home-backup"
 UPLOAD = 1220  # KiB/s: 10 Mbit/s
 WRITE_INTERVAL = 0.05  # seconds
 MEMORY_INTERVAL = 0.5

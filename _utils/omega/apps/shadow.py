@@ -9,15 +9,20 @@ The app may be hostile, so no path of its tree is opened through a link. Nobody 
 
 from __future__ import annotations
 
+import array
+import bisect
 import contextlib
 import errno
 import fcntl
+import functools
+import marshal
 import os
 import stat
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
+from typing import Optional
 
 from omega.apps.node.transfer.tree import attribute_names, flush, is_recent
 from omega.core import files
@@ -33,6 +38,10 @@ MAX_HOLD = 600.0
 ATTEMPTS = 4  # each may take twice as long as the one before
 FICLONE = 0x40049409  # linux/fs.h
 _ROOTS = ""  # in the index, the directory of which the roots are entries
+_PLACEHOLDER = 1  # a bit that no `_signature` has
+
+# {name in a directory: its `_signature`, once it is copied, and perhaps _PLACEHOLDER}. "" is the directory itself.
+_Entries = dict[str, Optional[int]]
 
 
 class ShadowError(ClassifiedFailure):
@@ -41,6 +50,26 @@ class ShadowError(ClassifiedFailure):
 
 class _Overdue(Exception):
     """A hold has reached its limit, or somebody has written during it."""
+
+
+class _Hashes:
+    """A set that needs 8 bytes for each member, because there may be millions."""
+
+    def __init__(self) -> None:
+        self._values = array.array("q")
+        self._is_sorted = True
+
+    def add(self, member: object) -> None:
+        self._values.append(hash(member))
+        self._is_sorted = False
+
+    def __contains__(self, member: object) -> bool:
+        if not self._is_sorted:
+            self._values = array.array("q", sorted(self._values))
+            self._is_sorted = True
+        value = hash(member)
+        position = bisect.bisect_left(self._values, value)
+        return position < len(self._values) and self._values[position] == value
 
 
 @dataclass
@@ -53,22 +82,22 @@ class Base:
 
     snapshot: str
     started: int
-    _versions: set[int] = field(default_factory=set)
-    _lookalikes: set[int] = field(default_factory=set)
+    _versions: _Hashes = field(default_factory=_Hashes)
+    _lookalikes: _Hashes = field(default_factory=_Hashes)
 
     def add(self, path: str, inode: int, ctime: int, size: int, mtime: int) -> None:
-        """Note one of its files. Times are in nanoseconds. Only hashes are kept, because there may be millions."""
-        self._versions.add(hash((path, inode, ctime, size, mtime)))
-        self._lookalikes.add(hash((path, size, mtime)))
+        """Note one of its files. Times are in nanoseconds."""
+        self._versions.add((path, inode, ctime, size, mtime))
+        self._lookalikes.add((path, size, mtime))
 
     def has(self, path: str, status: os.stat_result) -> bool:
         """Return whether it has the present content of a file."""
         version = (path, status.st_ino, status.st_ctime_ns, status.st_size, status.st_mtime_ns)
-        return hash(version) in self._versions and not is_recent(status, self.started)
+        return version in self._versions and not is_recent(status, self.started)
 
     def has_lookalike(self, path: str, size: int, mtime: int) -> bool:
         """Return whether its file at a path has this size and mtime, and so would pass for unchanged."""
-        return hash((path, size, mtime)) in self._lookalikes
+        return (path, size, mtime) in self._lookalikes
 
 
 class ShadowCopy:
@@ -92,9 +121,9 @@ class ShadowCopy:
         self._is_excluded = is_excluded
         self._bases = bases
         self._on_progress = on_progress
-        self._index: dict[str, dict[str, int | None]] = {}  # {directory: {name: `_signature`, once it is copied}}
-        self._placeholders: set[int] = set()  # hashes of paths
-        self._links: dict[int, tuple[str, str]] = {}  # {signature: (path, copy) of a file's first name in this pass}
+        self._index: dict[str, bytes] = {}  # {directory: its `_Entries`}, serialized to a sixth of their memory
+        # {signature: (the copy of a file's first name in this pass, whether that is a placeholder)}
+        self._links: dict[int, tuple[str, bool]] = {}
         self._flushed = 0  # the `flush` of the last complete pass
         self._duration = 0.0  # of that pass
         self._deadline: float | None = None
@@ -104,21 +133,20 @@ class ShadowCopy:
     @property
     def placeholders(self) -> int:
         """The number of files whose content only the bases have."""
-        return len(self._placeholders)
+        return sum(_is_placeholder(entry) for path in self._index for entry in self._entries(path).values())
 
     def is_placeholder(self, path: str) -> bool:
         """Return whether only the bases have the content of a file."""
-        return hash(path) in self._placeholders
+        return _is_placeholder(self._entry(path))
 
     def has(self, path: str) -> bool:
         """Return whether the copy has a path."""
-        return path in self.places or os.path.basename(path) in self._index.get(os.path.dirname(path), ())
+        return path in self.places or os.path.basename(path) in self._entries(os.path.dirname(path))
 
     def is_current(self, path: str) -> bool:
         """Return whether a file has not changed since the last pass."""
-        directory, name = (_ROOTS, path) if path in self.places else os.path.split(path)
         try:
-            return self._index.get(directory, {}).get(name) == _signature(os.lstat(path))
+            return _matches(self._entry(path), os.lstat(path))
         except OSError:
             return False
 
@@ -146,6 +174,23 @@ class ShadowCopy:
         cause = f"the files in {', '.join(self.places)} change too fast to be copied in a pause of {limit:.0f} s"
         raise ShadowError("busy", cause, "try again when the app is quiet")
 
+    # -- the index -----------------------------------------------------------------------------------------
+
+    def _entries(self, directory: str) -> Mapping[str, int | None]:
+        return _decode(self._index[directory]) if directory in self._index else {}
+
+    def _entry(self, path: str) -> int | None:
+        directory, name = (_ROOTS, path) if path in self.places else os.path.split(path)
+        return self._entries(directory).get(name)
+
+    @contextlib.contextmanager
+    def _editing(self, directory: str) -> Iterator[_Entries]:
+        entries = dict(self._entries(directory))
+        try:
+            yield entries
+        finally:
+            self._index[directory] = marshal.dumps(entries)
+
     # -- one pass ------------------------------------------------------------------------------------------
 
     def run_pass(self, deadline: float | None = None) -> None:
@@ -153,12 +198,12 @@ class ShadowCopy:
         self._deadline = deadline
         self._links = {}
         self._read = 0
-        known = self._index.setdefault(_ROOTS, {})
         for root, copy in self.places.items():
             status = os.lstat(root)
             os.makedirs(os.path.dirname(copy), exist_ok=True)
             if not stat.S_ISDIR(status.st_mode):
-                self._try_entry(known, root, root, root, copy, status)
+                with self._editing(_ROOTS) as known:
+                    self._try_entry(known, root, root, root, copy, status)
                 continue
             os.makedirs(copy, exist_ok=True)
             pending = [(root, copy, status)]
@@ -174,7 +219,7 @@ class ShadowCopy:
                 opened = os.fstat(descriptor)
                 if not os.path.samestat(opened, status):  # a parent may have become a link
                     raise FileNotFoundError(errno.ENOENT, "it was replaced during the copy", path)
-                known = self._index.setdefault(path, {})
+                known = stack.enter_context(self._editing(path))
                 subdirectories, has_changed = self._update_entries(descriptor, path, copy, known)
                 if has_changed or known.get("") != _signature(opened) or is_recent(opened, self._flushed):
                     known[""] = None
@@ -189,7 +234,7 @@ class ShadowCopy:
         return subdirectories
 
     def _update_entries(
-        self, descriptor: int, path: str, copy: str, known: dict[str, int | None]
+        self, descriptor: int, path: str, copy: str, known: _Entries
     ) -> tuple[list[tuple[str, str, os.stat_result]], bool]:
         """Return the subdirectories, and whether the copy has changed. This loop is most of a hold."""
         subdirectories = []
@@ -206,7 +251,7 @@ class ShadowCopy:
             if stat.S_ISSOCK(status.st_mode):
                 continue
             present.add(name)
-            is_trusted = known.get(name) == _signature(status) and not is_recent(status, self._flushed)
+            is_trusted = _matches(known.get(name), status) and not is_recent(status, self._flushed)
             if is_trusted and status.st_nlink == 1:
                 continue
             child = f"{path}/{name}"
@@ -218,7 +263,7 @@ class ShadowCopy:
                 self._remove(known, name, child, child_copy)
                 known[""] = known[name] = None
                 os.makedirs(child_copy, exist_ok=True)
-                self._index[child] = {}
+                self._index[child] = marshal.dumps({})
             else:
                 known[""] = None
                 self._try_entry(known, name, f"/proc/self/fd/{descriptor}/{name}", child, child_copy, status)
@@ -229,9 +274,7 @@ class ShadowCopy:
             has_changed = True
         return subdirectories, has_changed
 
-    def _try_entry(
-        self, known: dict[str, int | None], name: str, source: str, path: str, copy: str, status: os.stat_result
-    ) -> None:
+    def _try_entry(self, known: _Entries, name: str, source: str, path: str, copy: str, status: os.stat_result) -> None:
         """Call `_update_entry`. What is removed or replaced meanwhile is left to the next pass."""
         try:
             self._update_entry(known, name, source, path, copy, status)
@@ -244,45 +287,44 @@ class ShadowCopy:
                 raise _Overdue from error
 
     def _update_entry(
-        self, known: dict[str, int | None], name: str, source: str, path: str, copy: str, status: os.stat_result
+        self, known: _Entries, name: str, source: str, path: str, copy: str, status: os.stat_result
     ) -> None:
         """Update anything but a directory. `source` reaches its `path` without a link."""
         self._check()
         signature = _signature(status)
         first_name = self._links.get(signature)
-        if not first_name and known.get(name) == signature and not is_recent(status, self._flushed):
-            self._links[signature] = path, copy
+        if not first_name and _matches(known.get(name), status) and not is_recent(status, self._flushed):
+            self._links[signature] = copy, _is_placeholder(known[name])
             return
         can_overwrite = stat.S_ISREG(status.st_mode) and not first_name and name in known and _is_single_file(copy)
         if not can_overwrite:
             self._remove(known, name, path, copy)
         known[name] = None
-        self._placeholders.discard(hash(path))
         if first_name:
-            os.link(first_name[1], copy, follow_symlinks=False)
+            os.link(first_name[0], copy, follow_symlinks=False)
         elif stat.S_ISLNK(status.st_mode):
             os.symlink(os.readlink(source), copy)
         elif not stat.S_ISREG(status.st_mode):
             os.mknod(copy, status.st_mode, status.st_rdev)
+        is_placeholder = False
         if stat.S_ISREG(status.st_mode):
-            self._update_file(source, path, copy, status, first_name[0] if first_name else "")
+            lacks_content = not first_name or first_name[1]
+            is_placeholder = self._update_file(source, path, copy, status, lacks_content)
         else:
             _copy_attributes(source, copy, status)
-        known[name] = signature
+        known[name] = signature | _PLACEHOLDER if is_placeholder else signature
         if status.st_nlink > 1:
-            self._links.setdefault(signature, (path, copy))
+            self._links.setdefault(signature, (copy, is_placeholder))
 
-    def _update_file(self, source: str, path: str, copy: str, status: os.stat_result, first_name: str) -> None:
-        """Give a regular file its content and attributes. `first_name`: the path of a hard link that has them."""
-        lacks_content = not first_name or self.is_placeholder(first_name)
+    def _update_file(self, source: str, path: str, copy: str, status: os.stat_result, lacks_content: bool) -> bool:
+        """Give a regular file its content, unless a hard link has, and its attributes. Return `is_placeholder`."""
         is_saved = bool(self._bases) and all(base.has(path, status) for base in self._bases)
         with _opened(copy, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW) as target:
             if is_saved and lacks_content:
                 os.ftruncate(target, status.st_size)
                 _copy_attributes(source, copy, status)
                 if os.fstat(target).st_mtime_ns == status.st_mtime_ns:  # the copy's disk may have coarser timestamps
-                    self._placeholders.add(hash(path))
-                    return
+                    return True
             if lacks_content:
                 self._copy_content(source, status, target, copy)
                 _copy_attributes(source, copy, status)
@@ -293,6 +335,7 @@ class ShadowCopy:
                 os.utime(target, ns=(status.st_atime_ns, mtime))
             if os.fstat(target).st_mtime_ns != mtime:
                 os.utime(target, ns=(status.st_atime_ns, mtime + 2 * 10**9))
+        return False
 
     def _copy_content(self, source: str, status: os.stat_result, target: int, copy: str) -> None:
         with _opened(source, os.O_PATH | os.O_NOFOLLOW) as handle:  # to open a device could have an effect
@@ -328,14 +371,14 @@ class ShadowCopy:
         if space.f_bfree * space.f_frsize < RESERVE:
             raise ShadowError("no_space", f"there is no room for a temporary copy, at {copy}", "see `df -h`")
 
-    def _remove(self, known: dict[str, int | None], name: str, path: str, copy: str) -> None:
+    def _remove(self, known: _Entries, name: str, path: str, copy: str) -> None:
         if name not in known:
             return
         pending = [path]
         while pending:
             forgotten = pending.pop()
-            self._placeholders.discard(hash(forgotten))
-            pending += [f"{forgotten}/{child}" for child in self._index.pop(forgotten, ()) if child]
+            pending += [f"{forgotten}/{child}" for child in self._entries(forgotten) if child]
+            self._index.pop(forgotten, None)
         files.remove_tree(copy)
         del known[name]
 
@@ -346,8 +389,21 @@ class ShadowCopy:
             raise _Overdue
 
 
+@functools.lru_cache(maxsize=1)  # one directory may have all files
+def _decode(entries: bytes) -> Mapping[str, int | None]:
+    return marshal.loads(entries)
+
+
 def _signature(status: os.stat_result) -> int:
-    return hash((status.st_dev, status.st_ino, status.st_ctime_ns, status.st_size, status.st_mtime_ns))
+    return hash((status.st_dev, status.st_ino, status.st_ctime_ns, status.st_size, status.st_mtime_ns)) << 1
+
+
+def _matches(entry: int | None, status: os.stat_result) -> bool:
+    return entry is not None and entry & ~_PLACEHOLDER == _signature(status)
+
+
+def _is_placeholder(entry: int | None) -> bool:
+    return bool(entry and entry & _PLACEHOLDER)
 
 
 def _is_race(error: OSError, path: str, status: os.stat_result) -> bool:
