@@ -111,10 +111,12 @@ class Household:
     # -- the owner's commands ------------------------------------------------------------------------------
 
     @step
-    def deploy(self, app, mounts=None, grants=(), variable=0, image="", node="", cut=None):
+    def deploy(self, app, mounts=None, grants=(), variable=0, image="", node="", cut=None, with_backup=True):
         """Deploy a `Compose` file. `image`: first publish a good or a bad one, and pull it."""
         self.projects[app] = Compose(mounts or {}, grants, variable, self.projects.get(app, Compose()).has_directory)
         line = f"deploy {app} --allow=all"
+        if not with_backup:
+            line += " --no-backup"
         if not self.node_of(app):
             line += f" --node {node or MASTER}"
         self.publish(app, is_bad=image == "bad" and self.is_running(app))

@@ -146,7 +146,7 @@ def _parser():
     parser.add_argument("--at", type=float, default=0)
     for option in ("--to", "--node", "--from"):
         parser.add_argument(option, default="")
-    for option in ("--with-data", "--volumes", "--pull"):
+    for option in ("--with-data", "--volumes", "--pull", "--no-backup"):
         parser.add_argument(option, action="store_true")
     return parser
 
@@ -224,6 +224,7 @@ def _deploy(cluster, command, options):
     session = _session(cluster)
     session.site_file = Path(command.checkout, "site.sls")
     request = DeployRequest(node=options.node, pull=options.pull, timeout=TIMEOUT, allow=tuple(options.allow))
+    request = replace(request, no_backup=options.no_backup)
     with _without_ssh(cluster) as patch:
         patch.setattr(run, "prepare", lambda *_: _prepare_deployment(cluster, project, request))
         run.deploy(session, project, request)
@@ -251,7 +252,7 @@ def _export(cluster, app):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(DeployedApp, "locked", locked)
         patch.setattr(DeployedApp, "connect", lambda _: None)
-        patch.setattr(export, "Peer", lambda _, node, *__: SimpleNamespace(node=node, sent=0))
+        patch.setattr(export, "Peer", lambda _, node, *__: SimpleNamespace(node=node, sent=0, amounts=str))
         patch.setattr(export, "_writer", lambda *_: ExportWriter.opened(cluster.transport, EXPORT))
         export.export(
             cluster.session, export.ExportRequest(app, export.Destination(EXPORT), export.ALL, timeout=TIMEOUT)
@@ -279,6 +280,7 @@ def _session(cluster):
         dry_run=cluster.dry_run,
         say=cluster.say,
         warn=cluster.warn,
+        waiting=lambda *_: contextlib.nullcontext(),
         command_log=SimpleNamespace(write=lambda line: None),
         select=lambda: list(NODES),
         node=lambda name, row=None: Connection(cluster.transport, name),

@@ -112,5 +112,5 @@ class ExportWriter:
         with mock.patch.object(rsync, "receive", lambda target, *_: stand_in_copies.mirror(target, tree)):
             rsync.run(rsync.RECEIVE, copy_pass, 0, 1)
 
-    def checksum(self, copy, changed):
-        return directory.checksum_copy(self._folder.directory_of(copy), changed)
+    def checksum(self, copy, changes):
+        return directory.checksum_copy(self._folder.directory_of(copy), changes)

@@ -157,8 +157,14 @@ def test_d11_a_rollback_does_not_take_the_data_of_an_earlier_run_of_its_version(
     done(home.run("rollback films"))
     home.run("backup now pi1")
     done(home.run("restore app films"))
-    home.deploy("films", variable=1)
+    home.deploy("films", variable=1, with_backup=False)
     assert home.run("rollback films --with-data").error.kind == "no_data"
+
+
+def test_k5_a_changed_variable_can_be_undone_with_its_data(home):
+    home.deploy("films")
+    home.deploy("films", variable=1)
+    done(home.run("rollback films --with-data"))
 
 
 @pytest.mark.parametrize("step", ["os.rename /srv/films/", "compose up of films"])
@@ -536,7 +542,7 @@ def test_status_names_an_arrival_that_a_full_card_has_stopped(home):
 
 def test_status_names_a_rollback_that_is_stuck_while_the_app_runs(home):
     home.deploy("films")
-    cut(home.deploy("films", variable=1, cut=Cut("os.rename /var/lib/rpiomega/releases", "space")))
+    cut(home.deploy("films", variable=1, cut=Cut("os.rename /var/lib/rpiomega/releases", "space"), with_backup=False))
     assert home.is_running("films")
     assert home.finding_of("films")
     home.repair()
@@ -545,7 +551,7 @@ def test_status_names_a_rollback_that_is_stuck_while_the_app_runs(home):
 def test_a_checkpoint_that_lacks_an_own_path_is_not_restored_unasked(home):
     home.deploy("films", {FILMS: "own"})
     home.deploy("films", image="good")  # its checkpoint has only what both versions own
-    home.deploy("films", {FILMS: "own"})
+    home.deploy("films", {FILMS: "own"}, with_backup=False)
     assert home.run("rollback films 1 --with-data").error.kind == "partial_checkpoint"
     assert home.kept("restore", "films", -1).error.kind == "partial_checkpoint"
 
@@ -575,7 +581,8 @@ def test_the_first_backup_of_an_app_fails_without_its_disk(home):
 
 def test_a_restore_replaces_the_own_data_of_the_nodes_version_also_if_the_master_has_recorded_another(home):
     home.deploy("photos", {PHOTOS: "own", FILMS: "own"}, grants=("socket",), node=WORKER)
-    cut(home.deploy("photos", {PHOTOS: "ro", FILMS: "own"}, variable=1, cut=Cut("answer .*record_store.save$")))
+    lost_answer = Cut("answer .*record_store.save$")
+    cut(home.deploy("photos", {PHOTOS: "ro", FILMS: "own"}, variable=1, cut=lost_answer, with_backup=False))
     home.run("backup now pi2")
     assert any(PHOTOS in line and "replaces" in line for line in done(home.run("restore app photos --allow=all")).plan)
 

@@ -65,7 +65,7 @@ def test_a_failed_version_is_rolled_back_with_its_files(deployed):
     log = deployed.log()
     deployed.write("settings", "second")
     assert "no such table" in deployed.deploy(version="broken", code=1).stderr
-    assert deployed.log() == [*log, "stop", "start broken a", "start 1 a"]
+    assert deployed.log() == [*log, "stop", "start 1 a"]  # without what the failed version wrote
     deployed.command("update")  # refuses unless the master and the node have the same version
     assert "settings" in deployed.deploy("--dry-run").stdout  # the next attempt sends the file again
 

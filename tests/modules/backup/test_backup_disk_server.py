@@ -19,6 +19,7 @@ import restic_repository
 
 from omega.apps.node.checkpoints.backends import BackupSnapshot
 from omega.apps.node.checkpoints.model import BACKUP, Checkpoint
+from omega.apps.node.checkpoints.writers import Writers
 from omega.apps.node.runtime import App
 from omega.apps.trees import Tree
 from omega.backup import history, repositories, retention, state
@@ -310,7 +311,7 @@ def test_a_checkpoint_leaves_the_space_for_the_next_backup(site, monkeypatch):
 
     film.write_bytes(os.urandom(60_000_000))
     assert backend.problem(draft.trees)
-    assert failure(backend.save, draft) == "no_space"
+    assert failure(backend.save, draft, Writers(App("shop"))) == "no_space"
     assert disk_health.spare_space(own.url) > 0
 
     monkeypatch.setattr(restic, "_OPTIONS", (*restic._OPTIONS, "--limit-upload", "8000"))

@@ -146,11 +146,14 @@ def stop_and_fail(record, error, start_error=None):
         if function is control.start and start_error:
             raise start_error
 
-    cluster = SimpleNamespace(session=Session(), call=call, say=print)
+    resumed = []
+    transport = SimpleNamespace(resume_after=resumed.append)
+    cluster = SimpleNamespace(session=Session(), call=call, say=print, transport=transport)
     request = export.ExportRequest("shop", export.Destination("out"), leave_stopped=True)
     deployed = SimpleNamespace(record=record(), node="a", cluster=cluster)
     with pytest.raises(type(error)), export._stopped(deployed, ["web"], request):
         raise error
+    assert resumed == [error]
     return calls
 
 
