@@ -30,11 +30,14 @@ BUCKET = "home-backup"
 UPLOAD = 1220  # KiB/s: 10 Mbit/s
 WRITE_INTERVAL = 0.05  # seconds
 MEMORY_INTERVAL = 0.5
-# Small files, because their number is what costs time. A directory has 250, like a month of photos.
+# Small files, because their number is what costs time. A directory has 250, like a month of photos. They are from 2017.
 FILES = """python3 -c "import os
 for number in range({count}):
-    os.makedirs(f'/photos/{{number // 3000}}/{{number // 250}}', exist_ok=True)
-    open(f'/photos/{{number // 3000}}/{{number // 250}}/{{number}}', 'wb').write(os.urandom(200))" """
+    path = f'/photos/{{number // 3000}}/{{number // 250}}/{{number}}'
+    os.makedirs(os.path.dirname(path), exist_ok=True)
+    with open(path, 'wb') as file:
+        file.write(os.urandom(200))
+    os.utime(path, (1500000000 + number, 1500000000 + number))" """
 SQLITE = """python3 -c "import sqlite3
 sqlite3.connect('/data/ledger.db', 60).execute('CREATE TABLE photos AS SELECT randomblob(500000000)')" """
 POSTGRES = 'psql -U postgres -c "CREATE TABLE photos AS SELECT md5(n::text) FROM generate_series(1, 7500000) n"'
