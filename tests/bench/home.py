@@ -65,9 +65,9 @@ class Shape:
 WITH_BUCKET = {
     "10,000 files": Shape("usual", FILES.format(count=10_000)),
     "100,000 files": Shape("large", FILES.format(count=100_000)),
+    "100,000 in a library": Shape("library", FILES.format(count=100_000), use="library"),
 }
 DISK_ONLY = {
-    "100,000 in a library": Shape("library", FILES.format(count=100_000), use="library"),
     "SQLite, 500 MB": Shape("sqlite", SQLITE),
     "PostgreSQL, 500 MB": Shape("postgres", POSTGRES, "db"),
 }
