@@ -50,8 +50,7 @@ def test_sections_share_one_cluster_and_a_failed_one_has_no_verdict(tmp_path, mo
     monkeypatch.delenv("RPIOMEGA_LAB", raising=False)
     monkeypatch.setattr(bench, "cluster", cluster)
     monkeypatch.setattr(bench.evening, "measure", stand_in("evening"))
-    home = {report.LARGE: dict.fromkeys(report.HOME_ROWS, 1), "idle apps": {"backup now, 30 apps": 1}}
-    monkeypatch.setattr(bench.home, "measure", lambda: events.append("home") or home)
+    monkeypatch.setattr(bench.home, "measure", stand_in("home"))
     monkeypatch.setattr(bench.setup_time, "measure", stand_in("setup"))
     monkeypatch.setattr(bench, "ON_ONE_CLUSTER", {name: stand_in(name) for name in bench.ON_ONE_CLUSTER})
     done = CliRunner().invoke(bench.main, ["--output", str(tmp_path)])
