@@ -29,14 +29,17 @@ def from_live(tree: Tree, target: str, reserved: int, repository: Repository) ->
     if os.path.lexists(target) or not is_directory(tree.path) or os.path.realpath(tree.path) != tree.path:
         return
     smallest = SMALL_FILE if repository.target == DISK else 1
+    unfinished = target + files.TEMPORARY  # after a power cut, restic must not go on with its links and attributes
     try:
+        files.remove_tree(unfinished)
         sizes = {path: status.st_size for path, status in tree.files() if status.st_size >= smallest}
         if sizes and sum(sizes.values()) + reserved + MARGIN <= files.free_bytes(target):
             wanted = _with_parents(sizes)
-            ShadowCopy({tree.path: target}, lambda path: path not in wanted).run_pass()
-            _keep_only_content(target)
+            ShadowCopy({tree.path: unfinished}, lambda path: path not in wanted).run_pass()
+            _keep_only_content(unfinished)
+            os.rename(unfinished, target)
     except (Failure, OSError):
-        files.remove_tree(target)
+        files.remove_tree(unfinished)
 
 
 def _with_parents(paths: Iterable[str]) -> set[str]:

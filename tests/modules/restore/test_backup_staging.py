@@ -6,6 +6,7 @@ import pwd
 import runpy
 import shutil
 import stat
+import sys
 import tempfile
 from pathlib import Path
 from types import SimpleNamespace
@@ -150,6 +151,10 @@ def test_only_what_differs_is_downloaded_and_nothing_of_the_present_data_stays(s
     os.chmod(media / "attributes", 0o4777)
     for name in ("folder/new", "was a folder", "new/new", "odd \udcff/new", "new \udcff"):
         files.write(f"{media}/{name}", "new")
+    with monkeypatch.context() as patch, pytest.raises(SystemExit):  # a power cut during the first attempt
+        patch.setattr("omega.restore.seed._keep_only_content", lambda root: sys.exit())
+        shop.stage(Tree(str(media)))
+    assert [path for path in shop.root.rglob("large") if path.parent.name == "media"] == [media / "large"]
     events = []
     run = restic.run
     monkeypatch.setattr(restic, "run", lambda *arguments, **options: noted(events, run(*arguments, **options)))
