@@ -121,7 +121,7 @@ class ShadowCopy:
         self._is_excluded = is_excluded
         self._bases = bases
         self._on_progress = on_progress
-        self._index: dict[str, bytes] = {}  # {directory: its `_Entries`}, serialized to a sixth of their memory
+        self._index: dict[str, bytes] = {}  # {directory: its `_Entries`}, serialized to save memory
         # {signature: (the copy of a file's first name in this pass, whether that is a placeholder)}
         self._links: dict[int, tuple[str, bool]] = {}
         self._flushed = 0  # the `flush` of the last complete pass
