@@ -1,8 +1,8 @@
 """
 A shadow copy: the files of a running app at one instant, for which the app is held only during one walk.
 
-Passes update the copy while the app runs, until little changes between two. The last pass runs while the app is held.
-A pass trusts an entry only if its inode and its timestamps are as before, and older than the previous pass.
+It is made in `passes`. A pass trusts an entry only if its inode and its timestamps are as before, and older than the
+previous pass.
 
 The app may be hostile, so no path of its tree is opened through a link. Nobody else may write to the copy's folder.
 """
@@ -24,6 +24,7 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from typing import Optional
 
+from omega.apps import passes
 from omega.apps.node.transfer.tree import attribute_names, flush, is_recent
 from omega.core import files
 from omega.core.errors import ClassifiedFailure
@@ -32,10 +33,8 @@ BLOCK = 1 << 17  # bytes that are compared at a time
 RESERVE = 64_000_000  # bytes that a copy leaves free
 SPACE_INTERVAL = 8_000_000  # bytes that are written between two checks of the free space
 SHORT_PASS = 0.5  # seconds; after such a pass, another would not shorten the hold
-MAX_LIVE_PASSES = 5
 MIN_HOLD = 3.0  # seconds that the first attempt may take in any case
 MAX_HOLD = 600.0
-ATTEMPTS = 4  # each may take twice as long as the one before
 FICLONE = 0x40049409  # linux/fs.h
 _ROOTS = ""  # in the index, the directory of which the roots are entries
 _PLACEHOLDER = 1  # a bit that no `_signature` has
@@ -152,21 +151,17 @@ class ShadowCopy:
 
     def catch_up(self) -> None:
         """While the app runs, repeat passes for as long as that makes them shorter."""
-        previous = float("inf")
-        for _ in range(MAX_LIVE_PASSES):
-            flushed = flush(list(self.places))
-            started = time.monotonic()
-            self.run_pass()
-            self._flushed = flushed
-            self._duration = time.monotonic() - started
-            if self._duration < SHORT_PASS or self._duration > 0.7 * previous:
-                return
-            previous = self._duration
+        self._duration = passes.catch_up(self._run_live_pass, SHORT_PASS)
+
+    def _run_live_pass(self) -> None:
+        flushed = flush(list(self.places))
+        self.run_pass()
+        self._flushed = flushed
 
     def complete(self, hold: Callable[[], AbstractContextManager[object]]) -> None:
         """After `catch_up`, make the copy that of one instant. `hold` keeps all writers still during its block."""
-        for attempt in range(ATTEMPTS):
-            limit = min(max(MIN_HOLD, 2 * self._duration) * 2**attempt, MAX_HOLD)
+        for factor in passes.LIMIT_FACTORS:
+            limit = min(max(MIN_HOLD, 2 * self._duration) * factor, MAX_HOLD)
             with contextlib.suppress(_Overdue), hold():
                 self.run_pass(time.monotonic() + limit)
                 return

@@ -1,22 +1,25 @@
-"""Copies a directory from one node to another in several passes, so that little is left for the last one."""
+"""Copies directories from one node to another in `omega.apps.passes`, so that little is left when their apps stop."""
 
 from __future__ import annotations
 
+import math
 import time
+from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 
+from omega.apps import passes
 from omega.apps.node.transfer import directory
 from omega.apps.node.transfer.rsync import CopyPass
 from omega.apps.node.transfer.tree import Changes, Checksum
 from omega.core import units
-from omega.core.errors import NodeError
+from omega.core.errors import NodeError, Refused
 from omega.plans.cluster import Cluster
 
-# While the app runs, the first pass copies all files, and the second verifies them. Further passes follow until one
-# takes at most SHORT_PASS seconds, which estimates the downtime.
-SHORT_PASS = 15.0
-MAX_EXTRA_PASSES = 3
+SHORT_PASS = 5.0  # seconds of a pass over all directories, after which another would not shorten the downtime
+# The bytes by which the data may have grown when the apps stop. A changed file does not count: rsync sends only its
+# differences, and a database changes whenever it stops.
+MAX_GROWTH = 200_000_000
 
 
 @dataclass
@@ -33,22 +36,38 @@ class Copier:
     staging: str
     label: str = ""
     excluded: list[str] = field(default_factory=list)
-    _last_pass: int | None = field(default=None, init=False)  # its start, by the source's clock
+    synced_at: float = field(default=-math.inf, init=False)  # the `time.monotonic` at which the last live pass began
+    _live: Changes | None = field(default=None, init=False)  # of that pass
     _copied: list[str] = field(default_factory=list, init=False)  # the copy's `Checksum.directories` after it
+    _last: Changes | None = field(default=None, init=False)  # from `list_last_changes`
 
     def copy_live(self, cluster: Cluster) -> None:
         """Copy and verify data that is in use."""
-        self._run_live_pass(cluster)
-        seconds = self._run_live_pass(cluster, verify=True)
-        for _ in range(MAX_EXTRA_PASSES):
-            if seconds > SHORT_PASS:
-                seconds = self._run_live_pass(cluster)
+        self.run_live_pass(cluster)
+        self.run_live_pass(cluster, verify=True)
+
+    def run_live_pass(self, cluster: Cluster, verify: bool = False) -> None:
+        """Copy what has changed since the last pass."""
+        self.synced_at = time.monotonic()
+        changes = self._list_changes(cluster, None)
+        sent = self._send_changes(cluster, changes, verify=verify)
+        self._live = changes
+        self._report(cluster, "live copy verified" if verify else "live copy", sent, self.synced_at)
+
+    def read_digests(self, cluster: Cluster) -> None:
+        """After the last live pass, find out which directories the final one may skip."""
         self._copied = self.checksum_copy(cluster, Changes(0, [])).directories
+
+    def list_last_changes(self, cluster: Cluster) -> int:
+        """Walk the data of the stopped app, for `copy_final`. Return the bytes by which it has grown."""
+        self._last = self._list_changes(cluster, self._copied)
+        return max(0, self._last.size - (self._live.size if self._live else 0))
 
     def copy_final(self, cluster: Cluster) -> None:
         """Copy the last changes of a stopped app. Raise NodeError if the copy then differs from the original."""
         started = time.monotonic()
-        changes, sent = self._run_pass(cluster, final=True)
+        changes = self._last or self._list_changes(cluster, self._copied)
+        sent = self._send_changes(cluster, changes, final=True)
         with ThreadPoolExecutor() as workers:  # the app is down meanwhile
             original = workers.submit(self._checksum_original, cluster, changes)
             copy = self.checksum_copy(cluster, changes)
@@ -69,23 +88,54 @@ class Copier:
     def _checksum_original(self, cluster: Cluster, changes: Changes) -> Checksum:
         return cluster.call(self.source, directory.checksum_original, self.path, changes, self.excluded)
 
-    def _run_live_pass(self, cluster: Cluster, verify: bool = False) -> float:
-        """Return its duration in seconds."""
-        started = time.monotonic()
-        _, sent = self._run_pass(cluster, verify)
-        self._report(cluster, "live copy verified" if verify else "live copy", sent, started)
-        return time.monotonic() - started
+    def _list_changes(self, cluster: Cluster, copied: list[str] | None) -> Changes:
+        since = self._live.time if self._live else None
+        return cluster.call(self.source, directory.list_changes, self.path, since, copied, self.excluded)
 
-    def _run_pass(self, cluster: Cluster, verify: bool = False, final: bool = False) -> tuple[Changes, int]:
-        """Copy the changes since the last pass. Return them, and the bytes that were sent."""
-        copied = self._copied if final else None
-        changes = cluster.call(self.source, directory.list_changes, self.path, self._last_pass, copied, self.excluded)
+    def _send_changes(self, cluster: Cluster, changes: Changes, verify: bool = False, final: bool = False) -> int:
         copy_pass = CopyPass(self.path, self.staging, changes.files, verify, final, self.excluded, changes.skipped)
-        if self._last_pass is None:
+        if not self._live:
             copy_pass = replace(copy_pass, changed=None, size=changes.size)
-        self._last_pass = changes.time
-        return changes, self.send(cluster, copy_pass)
+        return self.send(cluster, copy_pass)
 
     def _report(self, cluster: Cluster, summary: str, sent: int, started: float) -> None:
         seconds = time.monotonic() - started
         cluster.say(f"{self.label or self.path}: {summary}: {units.size(sent)} sent, {seconds:.1f} s")
+
+
+def stop_when_little_is_left(
+    cluster: Cluster,
+    copiers: Sequence[Copier],
+    stop: Callable[[], object],
+    resume: Callable[[], object],
+    for_each: Callable[[Callable[[Copier], int], Sequence[Copier]], Iterable[int]] = map,
+) -> None:
+    """
+    After `Copier.copy_live` of all directories of some apps, stop the apps for `Copier.copy_final`.
+
+    The first directory may be hours old by then, so all catch up together.
+
+    :param resume: undoes `stop`. After a Failure, that is left to the caller
+    :param for_each: like `map`; may be parallel
+    :raises Refused: ``busy``: the data grows faster than it is copied
+    """
+
+    def run_pass() -> None:
+        for copier in copiers:
+            copier.run_live_pass(cluster)
+
+    duration = max((time.monotonic() - copier.synced_at for copier in copiers), default=0.0)
+    for factor in passes.LIMIT_FACTORS:
+        passes.catch_up(run_pass, SHORT_PASS, duration)
+        for copier in copiers:
+            copier.read_digests(cluster)
+        stop()
+        growth = sum(for_each(lambda copier: copier.list_last_changes(cluster), copiers))
+        if growth <= MAX_GROWTH * factor:
+            return
+        if factor != passes.LIMIT_FACTORS[-1]:
+            cluster.say(f"{units.size(growth)} have just been added: starting again, to copy them without downtime")
+            resume()
+        duration = math.inf
+    cause = f"the data grows faster than it is copied: {units.size(growth)} were left when it was stopped"
+    raise Refused("busy", cause, "try again when less is written; or first stop the app, for the whole copy")

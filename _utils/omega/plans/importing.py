@@ -29,7 +29,7 @@ from omega.core import service_data
 from omega.core.errors import Failure, Refused
 from omega.plans.base import Operation, Plan
 from omega.plans.cluster import Cluster
-from omega.plans.copier import Copier
+from omega.plans.copier import Copier, stop_when_little_is_left
 from omega.plans.operations import AssignNode
 
 PARALLEL_COPIES = 3  # while the apps are down; sshd allows ten sessions on one connection
@@ -85,7 +85,7 @@ def plan_import(newcomers: Sequence[Newcomer], host: str, node: str, timeout: fl
     """
     plan = Plan(needs_confirmation=False, interrupt_hint=f"The originals may be stopped: {AGAIN}.")
     copies = [CopyAhead(newcomer, host, node) for newcomer in newcomers]
-    stop = StopOriginals(newcomers, host, node)
+    stop = StopOriginals(newcomers, host, node, copies)
     plan.operations += [*copies, *(Claim(newcomer.name, node) for newcomer in newcomers), stop]
     plan.operations += [Install(copies, stop), Start(newcomers, host, node), CompareAnswers(stop, timeout)]
     return plan
@@ -126,6 +126,11 @@ class CopyAhead(Operation):
             elif not transfer.is_file:
                 self._copiers[transfer].copy_live(cluster)
 
+    @property
+    def live_copiers(self) -> list[Copier]:
+        """Those of the directories that the original may still change."""
+        return [copier for item, copier in self._copiers.items() if item.may_change and not item.is_file]
+
     def copy_rest(self, cluster: Cluster, transfer: Transfer) -> None:
         """Copy and verify what the node still lacks of a file or directory that no longer changes."""
         if not transfer.is_file:
@@ -152,6 +157,7 @@ class StopOriginals(Operation):
     newcomers: Sequence[Newcomer]
     host: str
     node: str
+    copies: Sequence[CopyAhead]
     stopped_at: float = field(default=0.0, init=False)
     keeps_app_down = True
 
@@ -166,12 +172,21 @@ class StopOriginals(Operation):
     def run(self, cluster: Cluster) -> None:
         for newcomer in self.newcomers:
             newcomer.answers = cluster.query(self.host, answers.read, newcomer.name) or newcomer.answers
+        copiers = [copier for copy in self.copies for copier in copy.live_copiers]
+        with ThreadPoolExecutor(PARALLEL_COPIES) as workers:
+            stop_when_little_is_left(
+                cluster, copiers, lambda: self._stop(cluster), lambda: self.undo(cluster), workers.map
+            )
+
+    def _stop(self, cluster: Cluster) -> None:
         self.stopped_at = time.monotonic()
         expected = {newcomer.name: newcomer.answers for newcomer in self.newcomers}
         cluster.call(self.host, originals.stop, expected, self.node)
         cluster.say(f"stopped {self.names} on {self.host}")
 
     def undo(self, cluster: Cluster) -> str:
+        if not self.stopped_at:
+            return ""
         try:
             cluster.call(self.host, originals.resume, [newcomer.name for newcomer in self.newcomers])
         except Failure as error:

@@ -32,7 +32,7 @@ from omega.core.service_data import SHARED, within
 from omega.plans import endpoints
 from omega.plans.base import Operation, Plan
 from omega.plans.cluster import Cluster
-from omega.plans.copier import Copier
+from omega.plans.copier import Copier, stop_when_little_is_left
 from omega.plans.facts import read_running_state, reconcile
 from omega.plans.move_replica import plan_replica_move
 from omega.plans.operations import AssignNode
@@ -375,7 +375,7 @@ def plan_move(group: Sequence[MoveFacts], timeout: float) -> Plan:
     for app in arriving:
         trees = {path: Tree(state.real) for path, state in by_app[app].target.directories.items()}
         copies.append(CopyLive(records[app].version, source, target, trees))
-    stop = Depart(apps, source, target, timeout)
+    stop = Depart(apps, source, target, timeout, copies)
     arrivals = [Arrive(copy) for copy in copies]
 
     plan = Plan(notes=list(_describe(group)))
@@ -521,6 +521,7 @@ class Depart(Operation):
     node: str
     target: str
     timeout: float
+    copies: list[CopyLive]
     stopped_at: float = field(default=0.0, init=False)
     keeps_app_down = True
 
@@ -528,12 +529,17 @@ class Depart(Operation):
         return [f"stop {', '.join(self.apps)} on {self.node}"]
 
     def run(self, cluster: Cluster) -> None:
+        copiers = [copier for copy in self.copies for copier in copy.copiers]
+        stop_when_little_is_left(cluster, copiers, lambda: self._stop(cluster), lambda: self.undo(cluster))
+
+    def _stop(self, cluster: Cluster) -> None:
         self.stopped_at = time.monotonic()
         for app in reversed(self.apps):
             cluster.call(self.node, departure.begin, app, self.target)
 
     def undo(self, cluster: Cluster) -> str:
-        Stay(self.apps, self.node, self.timeout).run(cluster)
+        if self.stopped_at:
+            Stay(self.apps, self.node, self.timeout).run(cluster)
         return ""
 
 

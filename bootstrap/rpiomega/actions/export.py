@@ -172,21 +172,20 @@ def _write(
     if running:
         app.cluster.say(f"copying {_name(app)} from {app.node} while it runs")
         copy.copy_live()
-    with _stopped(app, running, request):
+    with _stopped(app, copy, running, request):
         return copy.finish()
 
 
 @contextlib.contextmanager
-def _stopped(app: DeployedApp, running: list[str], request: ExportRequest) -> Iterator[None]:
+def _stopped(app: DeployedApp, copy: ExportCopy, running: list[str], request: ExportRequest) -> Iterator[None]:
     """Stop the app for the block. After a failure it starts again, also with `leave_stopped`."""
     if not running:
         yield
         return
     name = _name(app)
     session = app.cluster.session
-    session.say(f"stopping {name} for the last changes; should this command be killed: rpiomega start {name}")
     try:
-        app.cluster.call(app.node, control.stop, name, [])
+        copy.stop_app(lambda: _stop(app), lambda: _start(app, running, request.timeout))
         yield
     except BaseException as error:
         app.cluster.transport.resume_after(error)
@@ -202,6 +201,12 @@ def _stopped(app: DeployedApp, running: list[str], request: ExportRequest) -> It
     except (Failure, Stopped, KeyboardInterrupt) as error:
         error.add_note(f"the export is complete, but {name} may be STOPPED: rpiomega start {name}{session.site_option}")
         raise
+
+
+def _stop(app: DeployedApp) -> None:
+    name = _name(app)
+    app.cluster.say(f"stopping {name} for the last changes; should this command be killed: rpiomega start {name}")
+    app.cluster.call(app.node, control.stop, name, [])
 
 
 def _start(app: DeployedApp, running: list[str], timeout: int) -> None:

@@ -14,7 +14,7 @@ from omega.apps.node.transfer.tree import Changes, Checksum
 from omega.apps.trees import Tree
 from omega.core.service_data import within
 from omega.plans.cluster import Cluster
-from omega.plans.copier import Copier
+from omega.plans.copier import Copier, stop_when_little_is_left
 from rpiomega.apps import locations
 from rpiomega.apps.plain_project import UNUSED, PlainProject
 from rpiomega.node.export_folder import MAX_NAMED, ExportLayout
@@ -94,6 +94,10 @@ class ExportCopy:
         """Copy what can be copied while the app runs."""
         for copier in self._copiers:
             copier.copy_live(self._cluster)
+
+    def stop_app(self, stop: Callable[[], object], resume: Callable[[], object]) -> None:
+        """After `copy_live`, call `stop_when_little_is_left`."""
+        stop_when_little_is_left(self._cluster, self._copiers, stop, resume)
 
     def finish(self) -> list[str]:
         """Copy the last changes of the stopped app, and complete the project. Return what the owner should know."""

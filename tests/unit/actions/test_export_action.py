@@ -16,6 +16,7 @@ from omega.apps.state import AppState
 from omega.apps.trees import Tree
 from omega.apps.version import Forward
 from rpiomega.actions import export
+from rpiomega.actions.export_copy import ExportCopy
 from rpiomega.apps import app, compose, plain_project
 from rpiomega.apps.plain_project import Surroundings
 from rpiomega.errors import NodeError, Refused, Stopped
@@ -151,7 +152,8 @@ def stop_and_fail(record, error, start_error=None):
     cluster = SimpleNamespace(session=Session(), call=call, say=print, transport=transport)
     request = export.ExportRequest("shop", export.Destination("out"), leave_stopped=True)
     deployed = SimpleNamespace(record=record(), node="a", cluster=cluster)
-    with pytest.raises(type(error)), export._stopped(deployed, ["web"], request):
+    copy = ExportCopy(cluster, "shop", None, None)
+    with pytest.raises(type(error)), export._stopped(deployed, copy, ["web"], request):
         raise error
     assert resumed == [error]
     return calls

@@ -70,7 +70,7 @@ def run(tmp_path, monkeypatch):
             copy.prepare()
             if meanwhile:
                 copy.copy_live()
-                meanwhile()
+                copy.stop_app(meanwhile, resume=None)
             return copy.finish()
         finally:
             writer.close()

@@ -14,11 +14,12 @@ import pytest
 import restic_program
 import restic_repository
 
-from omega.apps import shadow, shadow_upload
+from omega.apps import passes, shadow, shadow_upload
 from omega.apps.shadow import ShadowCopy, ShadowError
 from omega.repository import restic
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root, for owners and mount namespaces")
+ATTEMPTS = len(passes.LIMIT_FACTORS)
 
 
 def describe(root):
@@ -192,7 +193,7 @@ def test_a_hold_reads_only_what_has_changed_and_nothing_that_is_excluded(data, m
     assert sorted(os.listdir(data.with_name("copy"))) == ["new", "old"]
 
 
-@pytest.mark.parametrize("slow_holds", [1, shadow.ATTEMPTS])
+@pytest.mark.parametrize("slow_holds", [1, ATTEMPTS])
 def test_a_hold_that_takes_too_long_ends_and_is_tried_again(data, monkeypatch, slow_holds):
     copy = copy_of(data)
     holds = []
@@ -206,9 +207,9 @@ def test_a_hold_that_takes_too_long_ends_and_is_tried_again(data, monkeypatch, s
                 patch.setattr(shadow.time, "monotonic", itertools.count(step=1000).__next__)
             yield
 
-    with pytest.raises(ShadowError) if slow_holds == shadow.ATTEMPTS else contextlib.nullcontext():
+    with pytest.raises(ShadowError) if slow_holds == ATTEMPTS else contextlib.nullcontext():
         copy.complete(hold)
-    assert len(holds) == min(slow_holds + 1, shadow.ATTEMPTS)
+    assert len(holds) == min(slow_holds + 1, ATTEMPTS)
     assert (data.with_name("copy") / "file").read_text() == str(len(holds))
 
 

@@ -27,6 +27,7 @@ from simulated_apps import (
     version_of,
 )
 
+from omega.apps import passes as copy_passes
 from omega.apps.node.preflight import NodeReport
 from omega.apps.node.replicas import AUTO, PoolState, Replicas, ReplicaState
 from omega.apps.node.transfer.directory import DirectoryState
@@ -98,17 +99,83 @@ def test_a_copy_that_differs_is_not_started(files):
     assert not cluster.nodes["b"].data
 
 
-@pytest.mark.parametrize(("seconds", "extra_passes"), [(1, 0), (60, copier.MAX_EXTRA_PASSES)])
-def test_a_copy_is_verified_once_and_repeated_while_it_is_slow(monkeypatch, seconds, extra_passes):
-    clock = itertools.count(1000, seconds)
-    monkeypatch.setattr(copier, "time", SimpleNamespace(monotonic=lambda: next(clock)))
+def with_slow_copies(monkeypatch, seconds):
+    """Return a cluster in which the passes of PHOTOS take these seconds, and all else no time."""
+    clock = SimpleNamespace(now=1000.0)
+    for module in (copier, copy_passes):
+        monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: clock.now))
     cluster = deployed()
+    copy = cluster.copy
+    durations = itertools.chain(seconds, itertools.repeat(0))
+
+    def slow_copy(source, target, copy_pass):
+        if copy_pass.path == PHOTOS:
+            clock.now += next(durations)
+        return copy(source, target, copy_pass)
+
+    cluster.copy = slow_copy
+    return cluster
+
+
+@pytest.mark.parametrize(
+    ("seconds", "extra_passes"),
+    [
+        ([1, 1], 0),
+        ([7200, 1], 1),  # the first directory has changed for two hours
+        ([7200, 600, 60, 1], 2),
+        ([60, 60, 60, 60, 60], 2),  # another pass would leave as much
+        ([10**power for power in range(9, 0, -1)], copy_passes.MAX_LIVE_PASSES),
+    ],
+)
+def test_a_copy_is_verified_once_and_all_directories_catch_up_together(monkeypatch, seconds, extra_passes):
+    cluster = with_slow_copies(monkeypatch, seconds)
     move(cluster)
+    assert [each.path for each in cluster.passes[4:]] == [FOLDER, PHOTOS] * (extra_passes + 1)
     passes = [each for each in cluster.passes if each.path == FOLDER]
-    assert len(passes) == 3 + extra_passes
     assert [each for each in passes if each.changed is None] == [passes[0]]
     assert [each for each in passes if each.verify] == [passes[1]]
     assert [each for each in passes if each.final] == [passes[-1]]
+
+
+def with_video_at_stops(count):
+    """Return a cluster in which the app gets a large file just before each of its first stops."""
+    cluster = deployed()
+    list_changes = cluster.directory_list_changes
+
+    def with_size(node, path, since, copied, excluded):
+        stops = sum(call.function == "departure_begin" for call in cluster.calls)
+        return replace(list_changes(node, path, since, copied, excluded), size=min(stops, count) * 10**10)
+
+    cluster.directory_list_changes = with_size
+    return cluster
+
+
+def test_a_large_new_file_is_copied_while_the_app_runs_again():
+    cluster = with_video_at_stops(1)
+    move(cluster)
+    assert_moved(cluster)
+    assert cluster.nodes["b"].data == {FOLDER: cluster.writes, PHOTOS: cluster.writes}
+    steps = [call.function for call in cluster.calls if call.function.startswith(("copy", "departure_"))]
+    stop = steps.index("departure_begin")
+    assert steps[stop : stop + 5] == ["departure_begin", "departure_cancel", "copy", "copy", "departure_begin"]
+
+
+def test_an_app_that_writes_faster_than_the_copy_stays_and_runs():
+    cluster = with_video_at_stops(100)
+    with pytest.raises(Refused) as refusal:
+        move(cluster)
+    assert refusal.value.kind == "busy"
+    assert cluster.running == {"a": OLD}
+    assert not any(each.final for each in cluster.passes)
+
+
+@pytest.mark.parametrize("fault", [*FAULTS, CTRL_C])
+def test_no_fault_around_a_second_stop_loses_a_write(fault):
+    for cluster in failing_runs(lambda: with_video_at_stops(1), move, fault):
+        cluster.repair()
+        move(cluster)
+        assert cluster.running == {"b": OLD}
+        assert_no_write_lost(cluster)
 
 
 def test_an_app_that_is_not_ready_on_the_target_returns_to_the_source():

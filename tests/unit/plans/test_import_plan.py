@@ -143,6 +143,15 @@ def test_the_app_goes_on_with_all_writes_of_its_original():
     assert machines.installed == machines.accepted
 
 
+def test_a_large_new_file_is_copied_while_the_original_runs_again():
+    machines = Machines()
+    machines._list_changes = lambda *_: Changes(0, [], size=10**10 * (Call("old", "stop") in machines.calls))
+    bring_in(machines)
+    steps = [call.function for call in machines.calls if call.function in ("read", "stop", "resume", "copy")]
+    assert steps == ["copy", "copy", "read", "stop", "resume", "copy", "stop", "copy"]
+    assert machines.installed == machines.accepted
+
+
 def test_other_answers_bring_the_original_back_and_the_apps_writes_are_kept():
     machines = Machines(["port 80 of web gives a redirection to /install instead of status 200"])
     with pytest.raises(Failure) as failure:
