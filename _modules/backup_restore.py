@@ -8,6 +8,7 @@ import os
 from dataclasses import asdict
 
 from omega.apps.node import file_access
+from omega.apps.records.placement_history import newest_backup
 from omega.apps.trees import Tree
 from omega.apps.version import AppVersion
 from omega.backup import history, settings
@@ -177,7 +178,7 @@ def transfer(app, snapshots, source, target, to, path=""):
     """
     apps = AppCatalog()
     origin = apps.repository(source, target)
-    _, data = _read_contents(apps, str(app), origin, snapshots)
+    _, data = _read_contents(apps, str(app), history.snapshots(origin, snapshots))
     ids = {item.snapshot["id"] for item in data}
     return transfers.transfer(origin, apps.repository(to, target), ids, {item.name for item in data}, path)
 
@@ -201,13 +202,41 @@ def app_contents(app, snapshots, source, target):
         salt-call --local backup_restore.app_contents shop '[ID]' rpiomega-2 disk
     """
     apps = AppCatalog()
-    writer, data = _read_contents(apps, str(app), apps.repository(source, target), snapshots)
-    trees = [asdict(tree) for tree in app_data.trees_of(str(app), data)]
-    return {"version": writer, "trees": trees, "media": saved_media.find(apps.version(str(app)), data)}
+    return _describe_contents(apps, str(app), history.snapshots(apps.repository(source, target), snapshots))
 
 
-def _read_contents(apps, app, repository, ids):
-    return app_data.read_contents(apps.version(app), apps.earlier_versions(app), history.snapshots(repository, ids))
+@execution.errors_of_node
+def find_app(app, at=0, source=""):
+    """Return the backups of an app, and what the newest one has. Run it on the master.
+
+    :param app: the app
+    :param at: describe the newest backup up to this Unix time instead
+    :param source: as for `backup.list_apps`
+    :return: dict: backups (as from `backup.list_apps`) and contents (as from `app_contents`; None without that backup)
+    :raises CommandExecutionError: as for these two
+
+    CLI Example:
+
+    .. code-block:: bash
+
+        salt-call --local backup_restore.find_app shop
+    """
+    apps = AppCatalog()
+    backups = apps.backups(str(app), source)
+    contents = None
+    if backup := newest_backup(backups, at):
+        contents = _describe_contents(apps, str(app), apps.snapshots_of(backup))
+    return {"backups": [asdict(item) for item in backups], "contents": contents}
+
+
+def _describe_contents(apps, app, snapshots):
+    writer, data = _read_contents(apps, app, snapshots)
+    trees = [asdict(tree) for tree in app_data.trees_of(app, data)]
+    return {"version": writer, "trees": trees, "media": saved_media.find(apps.version(app), data)}
+
+
+def _read_contents(apps, app, snapshots):
+    return app_data.read_contents(apps.version(app), apps.earlier_versions(app), snapshots)
 
 
 @execution.errors_of_node

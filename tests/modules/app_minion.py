@@ -32,13 +32,9 @@ class Minions:
         return json.loads(input())
 
 
-def list_backups(names, source):
+def find_backup(app, at, source):
     backup = AppBackup("pi1", "pi1", "disk", os.path.getmtime(BACKUP), [BACKUP], 1, [])
-    return {app: [asdict(backup)] for app in names}
-
-
-def read_backup(app, **_):
-    return {"version": "", "trees": [asdict(Tree(naming.folder_of(app)))]}
+    return {"backups": [asdict(backup)], "contents": {"version": "", "trees": [asdict(Tree(naming.folder_of(app)))]}}
 
 
 def stage_backup(places, **_):
@@ -58,8 +54,7 @@ def main():
     old_pillar = {"rpiomega": {**job["pillar"]["rpiomega"], "backup": {}}}
     dunders = {"__opts__": {"id": job["id"]}, "__grains__": {}, "__pillar__": old_pillar, "__context__": context}
     dunders["__salt__"] = {
-        "backup.list_apps": list_backups,
-        "backup_restore.app_contents": read_backup,
+        "backup_restore.find_app": find_backup,
         "backup_restore.stage": stage_backup,
     }
     module = runpy.run_path(os.path.join(os.path.dirname(__file__), "app.py"), dunders)

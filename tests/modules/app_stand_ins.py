@@ -7,7 +7,7 @@ from dataclasses import asdict, dataclass
 from omega.apps import naming
 from omega.apps.node import runtime
 from omega.apps.records import record_store, supervisor_service
-from omega.apps.records.placement_history import AppBackup
+from omega.apps.records.placement_history import AppBackup, newest_backup
 from omega.apps.trees import Tree
 from omega.apps.version import AppVersion
 from omega.core import layout
@@ -35,6 +35,7 @@ class Salt:
             "backup.plan": self.site.backups.plan,
             "backup.list_apps": self.site.backups.list_apps,
             "backup_restore.app_contents": self.site.backups.contents,
+            "backup_restore.find_app": self.site.backups.find,
             "backup_restore.stage": self.site.backups.stage,
         }
 
@@ -121,6 +122,12 @@ class Backups:
     def contents(self, node, app, snapshots, source, target):
         saved = self.site[source].path(f"{snapshots[0]}/{app}")
         return {"version": runtime.read_data_state(str(saved)).version, "trees": [asdict(Tree(naming.folder_of(app)))]}
+
+    def find(self, node, app, at, source):
+        listed = self.list_apps(node, [app], source)[app]
+        backup = newest_backup([AppBackup(**item) for item in listed], at)
+        contents = backup and self.contents(node, app, backup.snapshots, backup.repository, backup.target)
+        return {"backups": listed, "contents": contents}
 
     def stage(self, node, version, snapshots, trees, places):
         host = self.site[node.remote.name]

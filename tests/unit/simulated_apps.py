@@ -23,7 +23,7 @@ from omega.apps.node.replicas import Replicas
 from omega.apps.node.transfer.directory import DirectoryState
 from omega.apps.node.transfer.tree import Changes, Checksum
 from omega.apps.records import history
-from omega.apps.records.placement_history import AppBackup
+from omega.apps.records.placement_history import AppBackup, newest_backup
 from omega.apps.records.record_store import AppRecord, AppRoutes
 from omega.apps.state import RUNNING, STOPPED, AppState, ServiceState
 from omega.apps.trees import Tree
@@ -611,6 +611,11 @@ class SimulatedCluster(Cluster):
     def backup_restore_app_contents(self, master, snapshots, **_):
         backup = self.backups[int(snapshots[0])]
         return {"version": backup.installed.id, "trees": [{"path": path} for path in backup.data]}
+
+    def backup_restore_find_app(self, master, app, at, source):
+        listed = self.backup_list_apps(master, [app], source)[app]
+        backup = newest_backup([AppBackup(**item) for item in listed], at)
+        return {"backups": listed, "contents": backup and self.backup_restore_app_contents(master, backup.snapshots)}
 
     def backup_restore_transfer(self, master, snapshots, **_):
         return snapshots

@@ -105,6 +105,10 @@ class AppCatalog:
                     earlier = saved
         return sorted(found, key=lambda backup: backup.time)
 
+    def snapshots_of(self, backup: AppBackup) -> list[dict[str, Any]]:
+        """Return the snapshots of one of `backups`, as `history.snapshots` would."""
+        return [snapshot for snapshot in self._snapshots(backup.node) if snapshot["id"] in backup.snapshots]
+
     def moved_volumes(self) -> dict[str, set[str]]:
         """Return {node: the volumes of the apps that have left it, and have a complete backup from a later node}."""
         moved: dict[str, set[str]] = {}

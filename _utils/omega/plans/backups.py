@@ -6,7 +6,7 @@ from collections.abc import Collection
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
-from omega.apps.records.placement_history import AppBackup
+from omega.apps.records.placement_history import AppBackup, newest_backup
 from omega.apps.trees import Tree
 from omega.apps.version import AppVersion
 from omega.core import rfc3339, schema, units
@@ -30,6 +30,14 @@ class BackupContents:
     media: list[str] = field(default_factory=list)
 
 
+@dataclass(frozen=True)
+class _FoundBackups:
+    """The answer of `backup_restore.find_app`."""
+
+    backups: list[AppBackup]
+    contents: Any
+
+
 def list_all(cluster: Cluster, apps: Collection[str], source: str = "") -> dict[str, list[AppBackup]]:
     """Return the backups of each app, oldest first. `source`: as for `backup.list_apps`. Raise Failure."""
     arguments = {"names": list(apps), "source": source}
@@ -37,15 +45,21 @@ def list_all(cluster: Cluster, apps: Collection[str], source: str = "") -> dict[
     return dict(_decode(cluster, dict[str, list[AppBackup]], listed))
 
 
-def newest(backups: list[AppBackup], at: float) -> AppBackup | None:
-    """Return the last of an app's backups up to a Unix time; 0: the last of all."""
-    return next((backup for backup in reversed(backups) if not at or backup.time <= at), None)
-
-
 def find(cluster: Cluster, app: str, at: float, source: str = "") -> AppBackup:
-    """Return the `newest` backup of an app. Raise Refused (``no_backup``) if there is none."""
-    backups = list_all(cluster, [app], source)[app]
-    if backup := newest(backups, at):
+    """Return the `newest_backup` of an app. Raise Refused (``no_backup``) if there is none."""
+    return _choose(list_all(cluster, [app], source)[app], app, at, source)
+
+
+def find_with_contents(cluster: Cluster, app: str, at: float, source: str) -> tuple[AppBackup, BackupContents]:
+    """Return the results of `find` and `read_contents`, for which the master starts Salt and lists only once."""
+    arguments = {"app": app, "at": at, "source": source}
+    answer = cluster.call_salt(cluster.site.master, "backup_restore.find_app", arguments, read_only=True, local=True)
+    found: _FoundBackups = _decode(cluster, _FoundBackups, answer)
+    return _choose(found.backups, app, at, source), _decode(cluster, BackupContents, found.contents)
+
+
+def _choose(backups: list[AppBackup], app: str, at: float, source: str) -> AppBackup:
+    if backup := newest_backup(backups, at):
         return backup
     if backups:
         oldest = rfc3339.local(backups[0].time)

@@ -24,6 +24,7 @@ from omega.core import units
 from omega.core.errors import BadInput, Failure, Refused
 from omega.plans import backups, gate
 from omega.plans.attempt import Attempt, add_data, describe_fate
+from omega.plans.backups import BackupContents
 from omega.plans.base import Operation, Plan, Question
 from omega.plans.cluster import Cluster
 from omega.plans.deploy import describe_changes
@@ -94,22 +95,25 @@ def prepare(cluster: Cluster, app: str, options: AppRestoreOptions) -> Plan:
     if holder == current.node and recorded.home != current.home and not options.source:
         cause = f"the move of {app} from {recorded.node} is unfinished, so either node may have its newest backup"
         raise Refused("unfinished_move", cause, f"rpiomega move {app} --to {holder}; or add --from NODE")
-    facts = gather(cluster, current, _choose_backup(cluster, app, current.node, options), options)
+    at = options.at or _unfinished_restore(cluster, app, current.node)
+    backup, contents = backups.find_with_contents(cluster, app, at, options.source)
+    facts = gather(cluster, current, backup, contents, options)
     if holder != current.node:
         facts = replace(facts, lost_node=holder or recorded.node)
     return plan_restore(facts, options)
 
 
-def _choose_backup(cluster: Cluster, app: str, node: str, options: AppRestoreOptions) -> AppBackup:
-    if not options.at:
-        staged = [item.created for item in cluster.query(node, store.read_all, app) if item.reason == INCOMING]
-        if any(staged):
-            cluster.say(f"{app}: continuing an unfinished restore; --at chooses another backup")
-            return backups.find(cluster, app, max(staged), options.source)
-    return backups.find(cluster, app, options.at, options.source)
+def _unfinished_restore(cluster: Cluster, app: str, node: str) -> float:
+    """Return the Unix time of the backup that a node has begun to download, or 0."""
+    staged = [item.created for item in cluster.query(node, store.read_all, app) if item.reason == INCOMING]
+    if any(staged):
+        cluster.say(f"{app}: continuing an unfinished restore; --at chooses another backup")
+    return max(staged, default=0.0)
 
 
-def gather(cluster: Cluster, current: AppRecord, backup: AppBackup, options: AppRestoreOptions) -> RestoreFacts:
+def gather(
+    cluster: Cluster, current: AppRecord, backup: AppBackup, contents: BackupContents, options: AppRestoreOptions
+) -> RestoreFacts:
     """Return the facts for the restore of a backup on the node of a record, and pull the images. Raise Failure."""
     app = current.version.name
     node = current.node
@@ -123,7 +127,6 @@ def gather(cluster: Cluster, current: AppRecord, backup: AppBackup, options: App
         state = cluster.query(node, control.read_state, app)
     has_way_back = state is not None and not state.problem
 
-    contents = backups.read_contents(cluster, app, backup)
     earlier = current if options.current_version else cluster.read_earlier_record(app, contents.version)
     if not earlier:
         cluster.warn("warning: the master no longer has the version that wrote this backup: the current one will start")

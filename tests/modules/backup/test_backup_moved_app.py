@@ -130,6 +130,7 @@ def test_a_run_that_failed_halfway_is_marked(master):
     master.back_up("a", 3)
     backups = master.catalog().backups("shop")
     assert [(len(backup.snapshots), backup.missing) for backup in backups] == [(2, []), (1, ["shop_db"])]
+    assert [snapshot["id"] for snapshot in master.catalog().snapshots_of(backups[0])] == backups[0].snapshots
 
 
 def test_a_backup_includes_the_volumes_of_earlier_versions(master):

@@ -8,6 +8,7 @@ import shutil
 import stat
 import sys
 import tempfile
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import Mock
@@ -24,6 +25,7 @@ from omega.apps.trees import Tree
 from omega.apps.version import AppVersion, keep_in_folder
 from omega.backup import history, releases
 from omega.core import files, layout, rpc
+from omega.core.errors import Refused
 from omega.plans import backups
 from omega.repository import catalog, restic
 from omega.restore import additions, app_data, fetch, saved_media
@@ -323,6 +325,11 @@ def test_a_plan_reads_transfers_and_stages_a_backup_through_the_salt_functions(s
     backup = AppBackup("a", "a", "disk", 1.0, [snapshot["id"] for snapshot in shop.snapshots], 1, [])
     contents = backups.read_contents(cluster, "shop", backup)
     assert contents.version == shop.version.id
+    apps.backups = lambda app, source: [backup, replace(backup, time=3.0, snapshots=[])]
+    apps.snapshots_of = lambda chosen: [item for item in shop.snapshots if item["id"] in chosen.snapshots]
+    assert backups.find_with_contents(cluster, "shop", 2.0, "") == (backup, contents)
+    with pytest.raises(Refused, match="oldest backup"):
+        backups.find_with_contents(cluster, "shop", 0.5, "")
     ids = backups.provide(cluster, "shop", backup, "b")
     backups.stage(cluster, "b", shop.version, ids, contents.trees[1:], {str(shop.media): str(shop.place(shop.media))})
     assert shop.staged() == {"media/film"}

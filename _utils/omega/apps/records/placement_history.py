@@ -49,6 +49,11 @@ class AppBackup:
     missing: list[str]
 
 
+def newest_backup(backups: list[AppBackup], at: float) -> AppBackup | None:
+    """Return the last of an app's backups up to a Unix time; 0: the last of all."""
+    return next((backup for backup in reversed(backups) if not at or backup.time <= at), None)
+
+
 def read(path: str) -> list[Assignment]:
     """
     Return the assignments in the file of `record_store.placement_history_path`, oldest first.

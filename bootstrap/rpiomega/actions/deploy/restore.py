@@ -113,7 +113,7 @@ def restore_moved_apps(session: Session, nodes: Collection[str], at: float) -> l
     problems = []
     for name, listed in backups.list_all(cluster, apps).items():
         record = apps[name]
-        backup = backups.newest(listed, at)
+        backup = placement_history.newest_backup(listed, at)
         if backup and backup.node != record.node and (cause := _restore_if_missing(cluster, record, backup)):
             command = f"rpiomega restore app {name} --node {record.node} --at '{rfc3339.local(backup.time)}'"
             problems.append(f"app {name}: its newest backup is from {backup.node}, but {cause}; next: {command}")
@@ -130,7 +130,8 @@ def _restore_if_missing(cluster: SshCluster, record: AppRecord, backup: AppBacku
     options = AppRestoreOptions(record.timeout)
     try:
         with cluster.lock(name, record.timeout):
-            plan = plan_restore(gather(cluster, record, backup, options), options)
+            contents = backups.read_contents(cluster, name, backup)
+            plan = plan_restore(gather(cluster, record, backup, contents, options), options)
             cluster.execute(replace(plan, needs_confirmation=False))  # the restore of its node was confirmed
     except Failure as error:
         return f"its restore has failed: {error.message}"
