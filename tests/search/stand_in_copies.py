@@ -110,7 +110,7 @@ def _restic_options():
     parser.add_argument("words", nargs="*")
     for option in ("tag", "exclude", "include"):
         parser.add_argument(f"--{option}", action="append", default=[])
-    for option in ("host", "new-host", "parent", "target", "retry-lock", "overwrite", "mode", "from-repo"):
+    for option in ("host", "new-host", "parent", "target", "overwrite", "mode", "from-repo"):
         parser.add_argument(f"--{option}")
     parser.add_argument("--from-password-file")
     for option in ("no-lock", "no-scan", "sparse", "delete", "verify", "recursive", "dry-run", "force"):
@@ -132,7 +132,7 @@ class Restic:
         """Replaces `omega.repository.restic.run`."""
         command, *rest = [word for word in arguments if word != "--"]
         power.step(f"restic {command}", counts=command in ("backup", "rewrite", "copy"))
-        if command in ("unlock", "key", "cat", "stats"):
+        if command in ("key", "cat", "stats"):
             return []
         snapshots = self._listed.setdefault(repository.url, [])
         try:

@@ -3,8 +3,10 @@
 
 from __future__ import annotations
 
+import contextvars
 import os
 from collections.abc import Collection
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from typing import Any
 
@@ -30,10 +32,11 @@ def snapshots(repository: Repository, ids: Collection[str] = ()) -> list[dict[st
     for target in restic.targets(repository):
         current = replace(target, folder="")
         try:
-            found = [{**item, "source": current} for item in restic.snapshots(current) if item["id"] in ids]
+            listed = restic.snapshots(current, lock=False)
         except ResticError as error:
             problem = error
             continue
+        found = [{**item, "source": current} for item in listed if item["id"] in ids]
         if len(found) == len(ids):
             return found
     raise problem
@@ -46,19 +49,29 @@ def from_targets(targets: list[list[Repository]]) -> list[dict[str, Any]]:
     """
     if len(targets) == 1:
         return merged(targets[0])
+    with ThreadPoolExecutor() as workers:
+        listings = {
+            repositories[0].target: workers.submit(contextvars.copy_context().run, _list_briefly, repositories)
+            for repositories in filter(None, targets)
+        }
     listed = []
     errors = {}
-    for repositories in filter(None, targets):
+    for target, listing in listings.items():
         try:
-            restic.require_reachable(repositories[0])
-            listed.append(merged(repositories, restic.SHORT_RETRY))
+            listed.append(listing.result())
         except ResticError as error:
-            errors[repositories[0].target] = error
+            errors[target] = error
     if errors and not any(listed):
         raise min(errors.values(), key=lambda error: error.transient)  # the workstation can remedy a denied key
     for target, problem in errors.items():
         job.note(f"skipped the {target}, which may have newer backups: {problem.message}")
     return backup_targets.merge(listed)
+
+
+def _list_briefly(repositories: list[Repository]) -> list[dict[str, Any]]:
+    """Return `merged`, without a long wait for a target that is down."""
+    restic.require_reachable(repositories[0])
+    return merged(repositories, restic.SHORT_RETRY)
 
 
 def merged(repositories: list[Repository], retry_seconds: float = 0) -> list[dict[str, Any]]:

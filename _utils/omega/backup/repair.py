@@ -71,7 +71,6 @@ def repair(repository: Repository) -> list[str]:
         for path in unreadable:
             server.delete(path)
         if indexes or packs:
-            restic.unlock(repository)
             # Also deletes the damaged indexes, and forgets what the empty packs had, so that it is uploaded again.
             restic.run(repository, ["repair", "index"])
         for path in packs:

@@ -159,7 +159,6 @@ def forget(
     :param disk: for a repository on the backup disk
     :raises ResticError: restic failed; see also `plan`
     """
-    restic.unlock(repository)
     before = restic.snapshots(repository)
     if now is None:
         now = time.time()

@@ -11,7 +11,7 @@ import urllib.error
 import urllib.parse
 import urllib.request
 from collections.abc import Callable, Collection, Mapping
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING, Any
 
 from omega.backup import facts as node_facts
@@ -43,7 +43,7 @@ GRACE_TIME = 10.0  # seconds for which a restore or a release waits, so that a s
 FAR_TARGET_TIME = 1800.0  # seconds of uploads to the bucket, after which it gets a run of its own, after the disk's
 MAX_UPLOAD_TIME = 86400.0  # seconds of that run, after which the disk is due again
 MEASURE_INTERVAL = 7 * 86400  # seconds; the master's retention shrinks a repository once a week
-_QUERY_TIMEOUT = 1800  # seconds to read the repository's size or keys
+_QUERY_TIMEOUT = 1800  # seconds to read the repository's size
 _DUMP_IDLE_TIMEOUT = 3600  # seconds that a dump command may stay silent
 
 
@@ -129,7 +129,7 @@ class _Run:
             groups = self._reports[item.target]["groups"]
             if any(group["ok"] for group in groups):
                 added = sum(group.get("bytes_added", 0) for group in groups)
-                _record_repository_facts(dirs, self._settings, with_key_hint(item, dirs), added)
+                _record_repository_facts(dirs, self._settings, item, added)
         if repairable and not self._reports[DISK].get("unavailable"):
             for other in repairable.values():  # last, so that no other node can delay the master's backup
                 repair.attempt(other)
@@ -257,11 +257,6 @@ class _Run:
             raise Postponed
 
 
-def with_key_hint(repository: restic.Repository, dirs: BackupDirs) -> restic.Repository:
-    """Return one of this node's repositories with the `key` that an earlier backup has recorded."""
-    return replace(repository, key=state.read_target(dirs.state_file, repository.target).get("key") or "")
-
-
 def new_id() -> str:
     """Return the ID for a run, which its snapshots have as a tag."""
     return time.strftime("%Y%m%dT%H%M%SZ-", time.gmtime()) + secrets.token_hex(3)
@@ -359,7 +354,6 @@ def prepare(
 ) -> save.Target:
     """Get ready to write to one of `restic.targets`. The other arguments are those of `run`."""
     dirs = context.dirs
-    repository = with_key_hint(repository, dirs)
     _unpause(dirs, context.settings)
     scratch.discard(dirs)
     context.progress.at("clock")
@@ -367,7 +361,6 @@ def prepare(
     state.record_first_run(dirs.state_file, time.time())
     context.progress.at("repository")
     restic.require_recent(repository.program)
-    restic.unlock(repository)
     snapshots = [snapshot for snapshot in restic.snapshots(repository) if not is_transferred(snapshot)]
     own = [snapshot for snapshot in snapshots if catalog.TAG in (snapshot.get("tags") or ())]
     inventory.record(dirs, context.settings, repository, own, time.time())
@@ -378,17 +371,13 @@ def prepare(
 def _record_repository_facts(
     dirs: BackupDirs, settings: BackupSettings, repository: restic.Repository, added: int
 ) -> None:
-    """Record the repository's snapshots, its size and the ID of this node's key. A failure keeps the old values."""
+    """Record the repository's snapshots and its size. A failure keeps the old values."""
     with contextlib.suppress(ResticError):
         # Without a lock, so that the backup does not wait for the master's prune.
         inventory.record(
             dirs, settings, repository, restic.snapshots(repository, [catalog.TAG], lock=False), time.time()
         )
         _record_size(dirs, repository, added)
-        if not repository.key:
-            for key in restic.run(repository, ["key", "list", "--no-lock"], timeout=_QUERY_TIMEOUT):
-                if key.get("current"):
-                    state.update_target(dirs.state_file, repository.target, key=key["id"])
 
 
 def _record_size(dirs: BackupDirs, repository: restic.Repository, added: int) -> None:

@@ -42,7 +42,6 @@ TargetState = Annotated[
     Keys(
         {},
         repository=str,
-        key=str,  # the ID of the node's key in the repository
         stored=int,  # bytes
         measured=Timestamp,  # of `stored`, to which the later runs have added their uploads
         success=Timestamp,  # of the last complete backup

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
+import hashlib
 import json
 import os
 import re
@@ -32,7 +33,7 @@ from omega.repository.snapshots import validated
 
 # With these settings, a backup of 922 MB in 8,153 files used 94 MB of memory instead of 168 MB.
 _ENVIRONMENT = {"GOGC": "20", "GOMAXPROCS": "1", "RESTIC_PROGRESS_FPS": "2", "LC_ALL": "C.UTF-8"}
-_OPTIONS = ("-o", "s3.connections=2", "--pack-size", "8", "--retry-lock", "30m", "--json")
+_OPTIONS = ("-o", "s3.connections=2", "--pack-size", "8", "--json")
 _APPLY_HINT = "apply the state `backup` on this node"
 _LIBC = ctypes.CDLL(None)  # loaded before forking: the child of a threaded process must not take locks
 _PR_SET_PDEATHSIG = 1  # prctl(2)
@@ -41,6 +42,7 @@ _CACHE_RESERVE = 50_000_000  # bytes
 _MAX_ERROR_LINES = 200
 RETRY_LIMIT = RetryLimit  # tests substitute shorter limits
 SHORT_RETRY = 30  # seconds; the disk does not throttle
+_QUERY_TIMEOUT = 300  # seconds to list the keys, or to remove stale locks
 _STOP_TIMEOUT = 20  # seconds for restic to remove its lock after SIGINT
 
 
@@ -48,8 +50,8 @@ _STOP_TIMEOUT = 20  # seconds for restic to remove its lock after SIGINT
 class Repository:
     """The URL of a repository and the paths of its credentials.
 
-    `key` is the ID of the key that the password opens; restic tries that key first. `folder` is the configuration
-    directory, in which `omega.backup.history` finds the earlier generations of a node's own repository.
+    `folder` is the configuration directory, in which `omega.backup.history` finds the earlier generations of a node's
+    own repository.
 
     A repository in the bucket has an `aws_file`. One on the disk has a `login_file` (USER:PASSWORD) and a `ca_file`.
     `fallback` is the same node's repository on the other target; see `targets`.
@@ -61,12 +63,12 @@ class Repository:
     region: str = ""
     cache: str = "/var/cache/rpiomega/restic"
     program: str = "restic"
-    key: str = ""
     folder: str = ""
     login_file: str = ""
     ca_file: str = ""
     fallback: Repository | None = None
     retry_seconds: float = 0  # replaces `RetryLimit.other`
+    lock_timeout: str = "30m"  # how long a command waits for the lock of a running one, such as a prune
 
     @property
     def target(self) -> str:
@@ -153,7 +155,7 @@ def open_folder(template: Repository, folder: str) -> Repository:
     :raises ResticError: bad_request: the URL is missing or unreadable
     """
     url = read_config(os.path.join(folder, "repository")).strip()
-    return replace(with_credentials(template, folder), url=url, password_file=os.path.join(folder, "password"), key="")
+    return replace(with_credentials(template, folder), url=url, password_file=os.path.join(folder, "password"))
 
 
 def require_reachable(repository: Repository) -> None:
@@ -171,8 +173,9 @@ def run(
 ) -> list[dict[str, Any]]:
     """Run a restic command and return the JSON objects that it printed, except status messages.
 
-    restic is stopped when it retries a request for longer than `RetryLimit` allows. A read-only command is repeated
-    without a lock if the store refuses to write the lock file, as B2 does at its storage cap.
+    restic is stopped when it retries a request for longer than `RetryLimit` allows. Stale locks are removed if they are
+    in the way. A read-only command is repeated without a lock if the store refuses to write the lock file, as B2 does
+    at its storage cap.
 
     :param arguments: the subcommand and its options, such as ``["backup", "/home"]``
     :param on_event: called with each status message, at most twice per second; and with each entry of ``ls``, in
@@ -186,11 +189,28 @@ def run(
     if read_only and files.free_bytes(repository.cache) < _CACHE_RESERVE:  # restic fails if it cannot write its cache
         arguments = [arguments[0], "--no-cache", *arguments[1:]]
     try:
-        return _run(repository, arguments, on_event, timeout, read_only)
+        return _run_past_stale_locks(repository, arguments, on_event, timeout, read_only)
     except ResticError as error:
         if not (read_only and error.lock_refused):
             raise
     return _run(repository, [*arguments[:1], "--no-lock", *arguments[1:]], on_event, timeout, False)
+
+
+def _run_past_stale_locks(
+    repository: Repository,
+    arguments: Sequence[str],
+    on_event: Callable[[dict[str, Any]], Any] | None,
+    timeout: float | None,
+    lock_optional: bool,
+) -> list[dict[str, Any]]:
+    """restic never ignores a lock by itself. One is stale if its process on this host is gone, or after 30 minutes."""
+    try:
+        return _run(replace(repository, lock_timeout="0s"), arguments, on_event, timeout, lock_optional)
+    except ResticError as error:
+        if error.kind != "locked":
+            raise
+    _run(repository, ["unlock"], None, _QUERY_TIMEOUT, False)
+    return _run(repository, arguments, on_event, timeout, lock_optional)
 
 
 def _run(
@@ -212,7 +232,7 @@ def _run(
 
     try:
         process = subprocess.Popen(
-            [repository.program, *_OPTIONS, *arguments],
+            [repository.program, *_OPTIONS, "--retry-lock", repository.lock_timeout, *arguments],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
@@ -261,7 +281,33 @@ def snapshots(repository: Repository, tags: Sequence[str] = (), lock: bool = Tru
     options = ["--tag", ",".join(tags)] if tags else []
     if not lock:
         options.append("--no-lock")
-    return validated((item for item in run(repository, ["snapshots", *options]) if "time" in item), tags)
+    listed = run(repository, ["snapshots", *options])
+    _remember_key(repository)  # each operation begins with a listing
+    return validated((item for item in listed if "time" in item), tags)
+
+
+def _remember_key(repository: Repository) -> None:
+    """Cache which key the password opens. Each key that restic tries takes half a second, and more on a small board."""
+    if _key_hint(repository) or files.free_bytes(repository.cache) < _CACHE_RESERVE:
+        return
+    with contextlib.suppress(ResticError, OSError):  # without a hint, restic tries all keys
+        for key in run(repository, ["key", "list", "--no-lock"], timeout=_QUERY_TIMEOUT):
+            if key.get("current"):
+                files.write(_key_hint_file(repository), key["id"], 0o600)
+
+
+def _key_hint(repository: Repository) -> str:
+    """Return the ID from `_remember_key`, or "". A damaged cache must not keep anybody from the backups."""
+    try:
+        key = files.read(_key_hint_file(repository)) or ""
+    except OSError:
+        return ""
+    return key if re.fullmatch("[0-9a-f]+", key) else ""
+
+
+def _key_hint_file(repository: Repository) -> str:
+    name = hashlib.sha256(f"{repository.url} {repository.password_file}".encode()).hexdigest()
+    return os.path.join(repository.cache, f"key-{name}")
 
 
 def repository_id(repository: Repository) -> str:
@@ -273,16 +319,6 @@ def repository_id(repository: Repository) -> str:
         return str(json.loads(output.stdout)["id"])
     except (subprocess.SubprocessError, ValueError, KeyError):
         raise ResticError("unreachable", f"cannot read the ID of {repository.url}", "try again") from None
-
-
-def unlock(repository: Repository) -> None:
-    """Remove stale locks, which restic would otherwise wait for and then fail on.
-
-    A lock is stale if its process on this host has exited, or if it has not been refreshed for 30 minutes.
-
-    :raises ResticError: see `run`
-    """
-    run(repository, ["unlock"], timeout=300)
 
 
 def _exit_with_parent() -> None:
@@ -322,8 +358,8 @@ def _environment(repository: Repository) -> dict[str, str]:
         # restic reads this login from no file. Only root can read the environment of root's processes.
         user, _, password = read_config(repository.login_file).strip().partition(":")
         environment.update(RESTIC_REST_USERNAME=user, RESTIC_REST_PASSWORD=password, RESTIC_CACERT=repository.ca_file)
-    if repository.key:
-        environment["RESTIC_KEY_HINT"] = repository.key  # each key that restic tries takes a second on a small board
+    if key := _key_hint(repository):
+        environment["RESTIC_KEY_HINT"] = key
     if repository.region:
         environment["AWS_DEFAULT_REGION"] = repository.region
     return environment

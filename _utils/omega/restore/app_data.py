@@ -124,7 +124,6 @@ def read_contents(
     :param earlier: the versions that the master knows, by ID
     :raises Failure: the backup is damaged or unreadable
     """
-    restic.unlock(history.source(snapshots[0]))  # its node may have died during a drill
     data = find_data(current, snapshots)
     writer = read_data_state(current.name, data).version
     if writer in earlier and earlier[writer].backed_up_volumes() != current.backed_up_volumes():

@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Any
 from omega.backup import first_backup, settings, state
 from omega.backup.lock import run_lock
 from omega.backup.progress import Progress
-from omega.backup.run import with_key_hint
 from omega.backup.settings import BackupDirs
 from omega.core.errors import Failure, line
 from omega.core.files import discard_tree
@@ -93,7 +92,7 @@ class Drill:
 
     def _check_target(self, repository: Repository, suffix: str = "", with_apps: bool = False) -> None:
         """Run the checks of one target. `suffix` is appended to their names."""
-        self.repository = with_key_hint(repository, self.dirs)
+        self.repository = repository
         self._latest = {}
         self._check(f"snapshots{suffix}", self._check_snapshots)
         self._verified = self._check_apps() if with_apps else set()
@@ -143,7 +142,6 @@ class Drill:
 
         A snapshot's ID is a hash of its content, so an old snapshot cannot be passed off as the recorded one.
         """
-        restic.unlock(self.repository)
         self._latest = catalog.latest_by_group(restic.snapshots(self.repository, [catalog.TAG]))
         if not self._latest:
             raise RestoreError("not_found", "the repository has no snapshots")

@@ -145,8 +145,6 @@ class NodeRestore:
         if self.client:
             with api_errors("cannot read Docker's data root"):
                 self._destinations = Destinations(self._destinations.named, self.client.info()["DockerRootDir"])
-        if not self.options.dry_run:
-            self._unlock()
         snapshots = history.snapshots(self.repository)
         first = state.read(self.dirs.state_file).get("first")
         try:
@@ -187,13 +185,6 @@ class NodeRestore:
         if self._read_error:
             for name in sorted(self.only - self._matched):
                 self._not_restored(name, self._read_error.message, f"rpiomega backup list {self.node}", failed=True)
-
-    def _unlock(self) -> None:
-        """Remove stale locks. If the old board died during a drill or a prune, its lock would block every read."""
-        for repository in restic.targets(self.repository):
-            with contextlib.suppress(ResticError):  # `history` finds another way, or reports the error
-                restic.require_reachable(repository)
-                restic.unlock(replace(repository, retry_seconds=restic.SHORT_RETRY))
 
     def _is_selected(self, *names: str) -> bool:
         """Return whether an item is to be restored, given its alternative names."""

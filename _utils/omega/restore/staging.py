@@ -31,7 +31,7 @@ from omega.core import files, job, units
 from omega.core.errors import Failure
 from omega.core.service_data import within
 from omega.docker.engine import api_errors
-from omega.repository import catalog, manifest, restic
+from omega.repository import catalog, manifest
 from omega.repository.errors import RestoreError, disk_errors
 from omega.restore import additions, app_data, dump, fetch, seed, ssh_keys, volume
 from omega.restore.app_data import SavedData, without_links
@@ -107,7 +107,6 @@ class Staging:
         """
         destinations = self._require_destinations()
         with run_lock(self.dirs), disk_errors(f"the data of {self.version.name}"):
-            restic.unlock(history.source(snapshots[0]))  # an earlier board may have died during a drill
             data = self._find_data(snapshots)
             by_tree = {tree.path: parts_of(tree, data, self._work_folder(tree)) for tree in self.trees}
             parts = [part for group in by_tree.values() for part in group]

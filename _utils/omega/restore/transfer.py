@@ -31,8 +31,6 @@ def transfer(
     :raises ResticError: see `restic.run`
     """
     host = TRANSFER_HOST + secrets.token_hex(8)
-    for repository in (source, destination):
-        restic.unlock(repository)  # its node may have died during a drill
     for snapshot in history.snapshots(source, ids):
         excludes = [f"--exclude={pattern}" for pattern in _excludes(snapshot, volumes, path)]
         # Without --forget, this adds a snapshot, and keeps the original.

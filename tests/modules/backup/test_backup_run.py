@@ -83,8 +83,6 @@ def test_a_second_run_without_a_change_adds_little(node):
     assert second["bytes_added"] < 20_000
     assert second["files"] == 1
     assert 3_000_000 < node.state()["stored"] < 3_100_000
-    key = node.state()["targets"]["bucket"]["key"]
-    assert [name for name in os.listdir(node.root / "repository/keys") if name.startswith(key)]
 
 
 def test_the_volumes_of_one_container_are_one_group(node):

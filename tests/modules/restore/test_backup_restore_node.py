@@ -12,7 +12,6 @@ from backup_repository import picture, restore_fails
 from dockerds import missing
 
 from omega.core import mounts
-from omega.repository import restic
 from omega.repository.errors import RestoreError
 from omega.restore import file as restore_file
 from omega.restore import node as restore_node
@@ -317,7 +316,7 @@ def test_a_home_restored_alone_keeps_the_current_authorized_keys(bare, what):
     assert "matches" in restore_file.restore_file(bare.repository, path, RestoreOptions(), None, bare.dirs).actions[0]
 
 
-def test_the_exclusive_lock_of_the_dead_board_does_not_block_the_restore(bare, tmp_path, monkeypatch):
+def test_the_exclusive_lock_of_the_dead_board_does_not_block_the_restore(bare, tmp_path):
     homes(bare)
     assert bare.run()["ok"]
     repository, locks = bare.repository, pathlib.Path(bare.repository.url, "locks")
@@ -329,6 +328,5 @@ def test_the_exclusive_lock_of_the_dead_board_does_not_block_the_restore(bare, t
         process.wait()
     assert list(locks.iterdir())
     new_card(bare)
-    monkeypatch.setattr(restic, "_OPTIONS", ("--json",))  # do not wait for the lock
     restored(bare)
     assert (bare.home / "pi/notes").read_text() == "old notes"

@@ -268,9 +268,8 @@ class BackupSnapshot(Backend):
         count, _, base = note.partition(" ")
         places = {tree.path: self._files(checkpoint) + tree.path for tree in checkpoint.trees}
         places = {path: place for path, place in places.items() if os.path.lexists(place)}
-        repository = restic.node_repository()
-        restic.unlock(repository)
-        return _with_snapshot(checkpoint, snapshots.upload(repository, checkpoint, places, base, int(count)))
+        snapshot = snapshots.upload(restic.node_repository(), checkpoint, places, base, int(count))
+        return _with_snapshot(checkpoint, snapshot)
 
     def discard_local(self, checkpoint: Checkpoint) -> None:
         files.remove_tree(self._directory(checkpoint))

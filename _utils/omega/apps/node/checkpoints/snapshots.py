@@ -11,6 +11,7 @@ import itertools
 import os
 import stat
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import replace
 from typing import Any
 
 from omega.apps import shadow_upload
@@ -35,7 +36,6 @@ _FILE_TYPES = {"dir": stat.S_IFDIR, "file": stat.S_IFREG, "symlink": stat.S_IFLN
 
 def precopy(repository: Repository, draft: Checkpoint, on_status: Callable[[Any], object]) -> Base:
     """Upload the data of the running app. `on_status` may raise."""
-    restic.unlock(repository)
     paths, patterns = _selection(draft)
     parent = shadow_upload.live_parent(restic.snapshots(repository, lock=False), paths)
     flushed = shadow_upload.prepare_reread(paths, patterns, [parent])
@@ -51,14 +51,16 @@ def save(repository: Repository, draft: Checkpoint) -> str:
     parent = shadow_upload.live_parent(restic.snapshots(repository, lock=False), paths)
     shadow_upload.prepare_reread(paths, patterns, [parent])
     command = ["backup", *_options(draft), *_arguments(draft, parent["id"] if parent else "")]
-    return shadow_upload.snapshot_id(shadow_upload.summary_of(restic.run(repository, command, _watcher(repository))))
+    events = restic.run(_impatient(repository), command, _watcher(repository))
+    return shadow_upload.snapshot_id(shadow_upload.summary_of(events))
 
 
 def upload(repository: Repository, checkpoint: Checkpoint, places: Mapping[str, str], base: str, count: int) -> str:
     """Upload a shadow copy with so many placeholders of the snapshot `base`, and return the ID of the new snapshot."""
     arguments = [*_options(checkpoint), *shadow_upload.selection(outermost(places), (), base)]
     with shadow_upload.in_place(places):  # even if the disk can spare no space: a rollback may be waiting
-        return shadow_upload.snapshot_id(shadow_upload.upload(repository, arguments, count, lambda status: None))
+        summary = shadow_upload.upload(_impatient(repository), arguments, count, lambda status: None)
+    return shadow_upload.snapshot_id(summary)
 
 
 def mark_deleted(repository: Repository, checkpoint: Checkpoint) -> None:
@@ -142,7 +144,12 @@ def _options(checkpoint: Checkpoint) -> list[str]:
     tags = ["--tag", CHECKPOINT_TAG]
     if checkpoint.expires:
         tags += ["--tag", EXPIRING_TAG]
-    return [*tags, "--retry-lock", "10s"]  # the app may be down, so this does not wait for the end of a prune
+    return tags
+
+
+def _impatient(repository: Repository) -> Repository:
+    """The app may be down, so its checkpoint does not wait for the end of a prune."""
+    return replace(repository, lock_timeout="10s")
 
 
 def _watcher(repository: Repository, on_status: Callable[[Any], object] | None = None) -> Callable[[Any], None]:
