@@ -17,7 +17,7 @@ from pathlib import Path
 import click
 
 from rpiomega_lab import state
-from tests.bench import compose, evening, failover, home, idle, memory, report, setup_time, stack, update
+from tests.bench import compose, evening, failover, home, idle, memory, report, restore, setup_time, stack, update
 from tests.bench.meter import Meter, temporary_lab
 
 # In their order. What each leaves on the cluster, such as a backup disk or apps, stays for the next ones.
@@ -26,6 +26,7 @@ ON_ONE_CLUSTER = {
     "requests": stack.measure,
     "redeploy": compose.measure_redeploy,
     "update": update.measure,
+    "restore": restore.measure,
     "idle": idle.measure,
     "power": compose.measure_power_cut,
     "failover": failover.measure,

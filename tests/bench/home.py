@@ -103,7 +103,7 @@ def measure_idle_apps(meter: Meter) -> dict[str, float]:
     values = {}
     for count in (3, 30):
         compose.deploy_servers(meter, count)
-        _await_backups(meter)
+        await_backups(meter)
         values[f"backup now, {count} apps"] = _seconds(lambda: meter.rpiomega("backup", "now"))
         values[f"backup list, {count} apps"] = _seconds(lambda: meter.rpiomega("backup", "list"))
     for number in range(30):
@@ -173,7 +173,7 @@ class Home:
     def measure_backups(self) -> None:
         """Measure a night's backup, in which only the database has changed."""
         values = self.values
-        _await_backups(self.meter)
+        await_backups(self.meter)
         with PeakMemory() as memory:
             values["backup down"] = self._gap(lambda: self._timed("backup", "backup", "now", NODE))
         values["restic memory"] = memory.restic
@@ -219,7 +219,7 @@ class Home:
 
     def _gap(self, action: Callable[[], object]) -> float:
         """Return the longest time between two writes during an action, in seconds."""
-        _drop_caches()
+        drop_caches()
         writer = ledger.Writer(self.meter.lab, [NODE, DISK_NODE], PORT, WRITE_INTERVAL)
         try:
             until(lambda: writer.writes, 60, "a write")
@@ -252,7 +252,7 @@ class PeakMemory(contextlib.AbstractContextManager):
                         self.own = max(self.own, process.parent().memory_info().rss // 10**6)
 
 
-def _await_backups(meter: Meter) -> None:
+def await_backups(meter: Meter) -> None:
     """Wait for the first backups of new apps, and make one of the whole cluster."""
     script = "systemctl list-units --no-legend --state=activating,active --type=service 'rpiomega-*backup*.service'"
 
@@ -265,13 +265,13 @@ def _await_backups(meter: Meter) -> None:
 
 
 def _seconds(action: Callable[[], object]) -> float:
-    _drop_caches()
+    drop_caches()
     started = time.monotonic()
     action()
     return round(time.monotonic() - started, 2)
 
 
-def _drop_caches() -> None:
+def drop_caches() -> None:
     """The virtual Pis share this machine's page cache. Only root can empty it, and not in each container."""
     os.sync()
     with contextlib.suppress(OSError):

@@ -51,6 +51,7 @@ HOME_ROWS = {
     "restic memory": "Of its restic, MB",
     "plain memory": "Of plain restic, MB",
 }
+RESTORE_ROWS = {"command": "`restore app`", "salt": "Salt's `app.restore`", "plain": "`restic restore`"}
 LARGE = "100,000 files"
 SETUPS = {"ansible": "Ansible", "rpiomega": "`rpiomega up`"}
 SETUP_ROWS = {
@@ -105,6 +106,7 @@ def goals(results: dict) -> list[tuple[str, float, str, str, float]]:
         ("The same, against stop, restic, start", frozen_share, "times as long", "at most", 0.1),
         ("Its downtime in an update, against Compose", large_update, "s longer", "at most", 3),
         ("Its downtime in a move, against a restart", large_move, "s longer", "at most", 4),
+        ("The first file of its `restore app`", value("restore", LARGE, "command"), "s", "at most", 9),
         ("A backup of 30 idle apps", value("home", "idle apps", "backup now, 30 apps"), "s", "at most", 60),
         ("A failover, against the app's restart", failover, "s longer", "at most", 60),
         ("Writes lost in a failover", value("failover", "lost"), "s", "at most", 75),
@@ -137,6 +139,9 @@ def markdown(results: dict) -> str:
     for title, values in find(results, "home").items():
         if title != "idle apps":
             shapes[title] = {label: values[key] for key, label in HOME_ROWS.items()}
+    restores = {}
+    for title, values in find(results, "restore").items():
+        restores[title] = {label: values[key] for key, label in RESTORE_ROWS.items()}
     parts = {
         "Goals": goals_table(results),
         "The first evening": _columns({"Wall time, s": evening}),
@@ -144,6 +149,7 @@ def markdown(results: dict) -> str:
         "An idle manager": _columns(idle),
         "Apps": _columns({"Result": apps}),
         "A home's data, in seconds": _columns(shapes) if shapes else "",
+        "Seconds until a restore's first file": _columns(restores) if restores else "",
         "Idle apps": _columns({"Wall time, s": find(results, "home", "idle apps")}),
         "Setup": _columns(setups),
         "Runs": _runs(results),

@@ -27,7 +27,7 @@ sqlite3.connect('/data/ledger.db', 60).execute('CREATE TABLE photos AS SELECT ra
 
 def measure(meter: Meter) -> dict[str, float]:
     """Return for how many seconds an update keeps an app from taking writes. The backup disk is on another node."""
-    _enable_backups(meter)
+    enable_backups(meter)
     values = {}
     repository = ledger.Repository(meter.lab, APP)
     web = {"image": repository.image, "init": True, "ports": [f"{PORT}:8000"], "volumes": ["data:/data"]}
@@ -52,7 +52,8 @@ def measure(meter: Meter) -> dict[str, float]:
     return values
 
 
-def _enable_backups(meter: Meter) -> None:
+def enable_backups(meter: Meter) -> None:
+    """Give the cluster a backup disk, unless it has one."""
     if "disk" not in yaml.safe_load(meter.lab.site_file.read_text())["rpiomega"].get("backup", {}):
         usb_disk.attach(meter.lab, DISK_NODE)
         meter.rpiomega("backup", "init", "--disk", f"{DISK_NODE}:{usb_disk.MOUNT_POINT}")
