@@ -23,6 +23,7 @@ import pytest
 import restic_program
 import restic_repository
 
+from omega.apps import shadow_upload
 from omega.apps.node import journal, preflight, readiness, recovery, requirements, start_failure, supervisor
 from omega.apps.node.runtime import App
 from omega.core import files, job, layout, local_api, mount_health, mounts, process, urls
@@ -40,6 +41,7 @@ ADDRESSES = {node: f"192.0.2.{number}" for number, node in enumerate(NODES, 1)}
 BUCKET = "/bucket"  # the repositories, on every node
 START = 1_700_000_000.0  # in the past, so every file counts as changed since a checkpoint
 LONGEST_WAIT = 2000  # sleeps
+SMALL_COUNT = 5  # files; an app with more gets a pre-copy and placeholders, like one with thousands
 
 
 class World:
@@ -98,6 +100,8 @@ class World:
             patch.setattr(process, "run", lambda command, *_, **__: process.Result(*self._run(command)))
             patch.setattr(restic, "run", self._run_restic)
             patch.setattr(restic, "require_recent", lambda program: None)
+            if self.is_real:  # the stand-in cannot take a placeholder's content from a parent snapshot
+                patch.setattr(shadow_upload, "SMALL_COUNT", SMALL_COUNT)
             patch.setattr("omega.apps.node.transfer.rsync.PACKAGES", {})
             # A machine is one thread, and its tmpfs are disks.
             patch.setattr(mounts, "MOUNTINFO", "/proc/thread-self/mountinfo")
