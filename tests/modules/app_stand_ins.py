@@ -12,6 +12,7 @@ from omega.apps.trees import Tree
 from omega.apps.version import AppVersion
 from omega.core import layout
 from omega.core.dockerd import STACK_NAME
+from omega.plans import copier
 from omega.swarm.api import Engine
 from rpiomega.backup import runs
 from rpiomega.errors import CallError, NodeError
@@ -19,6 +20,17 @@ from rpiomega.remote.node import Node
 
 COMMIT = {"event": "progress", "what": "updating the record", "commit": True}
 CALL_OPTIONS = ("local", "detach", "timeout", "cleanup", "read_only")
+
+
+def add_video_before_the_stop(patch, host, folder):
+    """Make a large file appear after the last live pass of a move, an import or an export. It has only a hole."""
+    read_digests = copier.Copier.read_digests
+
+    def with_video(self, cluster):
+        host.run(f"test -e {folder}/video || truncate -s {2 * copier.MAX_GROWTH} {folder}/video")
+        read_digests(self, cluster)
+
+    patch.setattr(copier.Copier, "read_digests", with_video)
 
 
 class Salt:

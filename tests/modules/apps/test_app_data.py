@@ -8,6 +8,7 @@ import app_site
 import docker.errors
 import pytest
 from app_project import Project
+from app_stand_ins import add_video_before_the_stop
 
 from omega.apps.node import lease
 from omega.apps.version import AppVersion
@@ -163,6 +164,18 @@ def test_an_app_starts_again_after_ctrl_c_in_its_move(site, app):
     assert app.running() == "1 a"
     assert app.log() == [*log, "stop", "start 1 a"]
     assert app.containers(site["pi2"]) == []
+
+
+@pytest.mark.long
+def test_a_large_file_from_just_before_the_stop_is_moved_while_the_app_runs_again(site, app, monkeypatch):
+    app.deploy("--node=pi1")
+    app.wait_supervised()
+    log = app.log()
+    add_video_before_the_stop(monkeypatch, site["pi1"], app.volume)
+    app.command("move", "--to=pi2", "--yes")
+    app.host = site["pi2"]
+    assert app.log() == [*log, "stop", "start 1 a", "stop", "start 1 a"]
+    assert app.host.path(f"{app.volume}/video").exists()
 
 
 def test_a_move_does_not_overwrite_data_on_the_target(site, deployed):

@@ -4,6 +4,7 @@ import app_site
 import pytest
 import tiny_image
 from app_project import Project
+from app_stand_ins import add_video_before_the_stop
 
 from omega.core import layout
 from rpiomega.errors import NodeError
@@ -61,6 +62,13 @@ def test_a_failed_export_leaves_nothing_and_the_app_runs(site, app, tmp_path, mo
     app.command("export", str(tmp_path), "--leave-stopped", code=1)
     assert list(tmp_path.iterdir()) == []
     assert len(app.containers()) == 2
+
+
+def test_a_large_file_from_just_before_the_stop_is_copied_while_the_app_runs_again(app, tmp_path, monkeypatch):
+    add_video_before_the_stop(monkeypatch, app.host, "/srv/state")
+    assert app.command("export", str(tmp_path)).stdout.count("runs again") == 2
+    app.host.run("rm /srv/state/video")
+    assert (tmp_path / "host/srv/state/video").exists()
 
 
 def test_an_export_is_deployed_under_another_name(site, app, tmp_path):

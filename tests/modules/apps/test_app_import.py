@@ -7,6 +7,7 @@ import subprocess
 import app_site
 import pytest
 import yaml
+from app_stand_ins import add_video_before_the_stop
 
 from omega.apps import naming
 from rpiomega.actions.deploy.cluster import SshTransport
@@ -290,3 +291,12 @@ def test_after_a_failure_at_any_step_the_same_command_loses_no_write(site, fail_
     original.assert_taken_over()
     assert original.in_app("cat /db/log").startswith(accepted)
     site.rpiomega("rm", name, "--yes")
+
+
+@pytest.mark.long
+def test_a_large_file_from_just_before_the_stop_is_copied_while_the_original_runs_again(site, monkeypatch):
+    original = Original(site, site.strangers["old"], "videos", 8040).up()
+    add_video_before_the_stop(monkeypatch, original.host, f"{original.folder}/db")
+    assert original.bring_in().stdout.count("stopped videos") == 2
+    original.assert_taken_over()
+    original.in_app("test -s /db/video")

@@ -213,6 +213,28 @@ def test_a_hold_that_takes_too_long_ends_and_is_tried_again(data, monkeypatch, s
     assert (data.with_name("copy") / "file").read_text() == str(len(holds))
 
 
+def test_with_reflinks_a_hold_neither_reads_a_changed_database_nor_needs_room_for_it(tmp_path, monkeypatch):
+    image = tmp_path / "image"
+    disk = tmp_path / "disk"
+    script = f"truncate -s 300M {image}; mkfs.xfs -q {image}; mount --mkdir -o loop {image} {disk}"
+    subprocess.run(["sh", "-ec", script], check=True)
+    try:
+        database = disk / "data/database"
+        database.parent.mkdir()
+        database.write_bytes(b"1" * 150_000_000)
+        monkeypatch.setattr(os, "pread", None)
+        copy = copy_of(database.parent)
+        with database.open("r+b", buffering=0) as file:
+            file.write(b"2")
+            copy.complete(contextlib.nullcontext)
+            file.write(b"3")
+        with (disk / "copy/database").open("rb") as file:
+            assert file.read(3) == b"211"
+    finally:
+        subprocess.run(["umount", disk], check=True)
+        image.unlink()
+
+
 def test_a_copy_does_not_fill_its_disk(data):
     (data / "large").write_bytes(b"1" * 30_000_000)
     place = data.with_name("copy")
