@@ -18,6 +18,7 @@ import functools
 import marshal
 import os
 import stat
+import sys
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
@@ -30,6 +31,8 @@ from omega.core import files
 from omega.core.errors import ClassifiedFailure
 
 BLOCK = 1 << 17  # bytes that are compared at a time
+# The blocks of one file, which may be sparse and have any size. A 32-bit Python's hashes would miss a change.
+MAX_HASHES = 1 << 17 if sys.hash_info.width >= 64 else 0
 RESERVE = 64_000_000  # bytes that a copy leaves free
 SPACE_INTERVAL = 8_000_000  # bytes that are written between two checks of the free space
 SHORT_PASS = 0.5  # seconds; after such a pass, another would not shorten the hold
@@ -123,6 +126,8 @@ class ShadowCopy:
         self._index: dict[str, bytes] = {}  # {directory: its `_Entries`}, serialized to save memory
         # {signature: (the copy of a file's first name in this pass, whether that is a placeholder)}
         self._links: dict[int, tuple[str, bool]] = {}
+        # {the copy of a file: the hashes of its first whole blocks; 0 if unknown}, so that a hold need not read it too
+        self._blocks: dict[str, array.array[int]] = {}
         self._flushed = 0  # the `flush` of the last complete pass
         self._duration = 0.0  # of that pass
         self._deadline: float | None = None
@@ -294,6 +299,7 @@ class ShadowCopy:
         can_overwrite = stat.S_ISREG(status.st_mode) and not first_name and name in known and _is_single_file(copy)
         if not can_overwrite:
             self._remove(known, name, path, copy)
+            self._blocks.pop(copy, None)
         known[name] = None
         if first_name:
             os.link(first_name[0], copy, follow_symlinks=False)
@@ -316,6 +322,7 @@ class ShadowCopy:
         is_saved = bool(self._bases) and all(base.has(path, status) for base in self._bases)
         with _opened(copy, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW) as target:
             if is_saved and lacks_content:
+                self._blocks.pop(copy, None)
                 os.ftruncate(target, status.st_size)
                 _copy_attributes(source, copy, status)
                 if os.fstat(target).st_mtime_ns == status.st_mtime_ns:  # the copy's disk may have coarser timestamps
@@ -338,22 +345,37 @@ class ShadowCopy:
                 raise FileNotFoundError(errno.ENOENT, "it was replaced during the copy", source)
             with _opened(f"/proc/self/fd/{handle}", os.O_RDONLY) as original:
                 os.ftruncate(target, os.fstat(original).st_size)
+                hashes = self._blocks.pop(copy, None) or array.array("q")
                 try:
                     fcntl.ioctl(target, FICLONE, original)
                 except OSError:  # no reflinks here
-                    self._write_differences(original, target, copy)
+                    self._write_differences(original, target, copy, hashes)
 
-    def _write_differences(self, original: int, target: int, copy: str) -> None:
-        """Make a file equal to another of its size. Holes stay holes."""
+    def _write_differences(self, original: int, target: int, copy: str, hashes: array.array[int]) -> None:
+        """Make a file equal to another of its size. Holes stay holes. `hashes`: its former `_blocks`."""
         size = os.fstat(target).st_size
+        count = min(size // BLOCK, MAX_HASHES)
+        del hashes[count:]
+        hashes.extend([0] * (count - len(hashes)))
+        if hashes:
+            self._blocks[copy] = hashes
         offset = 0
         while (offset := min(_next_data(original, offset, size), _next_data(target, offset, size))) < size:
             self._check()
+            number = offset // BLOCK
+            offset = number * BLOCK
             block = os.pread(original, min(BLOCK, size - offset), offset)
-            if block != os.pread(target, BLOCK, offset):
+            digest = hash(block)  # SipHash, with a key that the app does not know
+            if number < count and hashes[number]:
+                differs = digest != hashes[number]
+            else:
+                differs = block != os.pread(target, BLOCK, offset)
+            if differs:
                 self._require_space(target, len(block), copy)
                 if os.pwrite(target, block, offset) < len(block):
                     raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), copy)
+            if number < count:
+                hashes[number] = digest
             offset += BLOCK
             self._read += len(block)
 

@@ -16,6 +16,7 @@ import restic_repository
 
 from omega.apps import passes, shadow, shadow_upload
 from omega.apps.shadow import ShadowCopy, ShadowError
+from omega.core import files
 from omega.repository import restic
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root, for owners and mount namespaces")
@@ -48,7 +49,14 @@ class Writer:
         self.change(80)
 
     def change(self, count):
-        actions = [self.create] * 3 + [self.overwrite, self.rename, self.remove, self.link, self.set_attributes]
+        actions = [self.create] * 3 + [
+            self.overwrite,
+            self.edit,
+            self.rename,
+            self.remove,
+            self.link,
+            self.set_attributes,
+        ]
         for _ in range(count):
             self.random.choice(actions)()
 
@@ -83,6 +91,14 @@ class Writer:
             before = path.stat()
             path.write_bytes(self.random.randbytes(before.st_size))
             os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
+
+    def edit(self):
+        """As a database does: few contents, which return."""
+        for path in self.some(stat.S_ISREG):
+            with path.open("r+b") as file:
+                file.truncate(self.random.choice([path.stat().st_size, 0, 140_000, 400_000]))
+                file.seek(self.random.choice([0, 135_000, 270_000]))
+                file.write(self.random.choice([b"", b"\0", b"1"]))
 
     def rename(self):
         for path in self.some():
@@ -191,6 +207,36 @@ def test_a_hold_reads_only_what_has_changed_and_nothing_that_is_excluded(data, m
     copy.complete(contextlib.nullcontext)
     assert [os.path.basename(path) for path in read] == ["new"]
     assert sorted(os.listdir(data.with_name("copy"))) == ["new", "old"]
+
+
+def test_a_hold_reads_a_changed_database_once_and_not_its_copy(data, monkeypatch):
+    content = bytearray(random.Random(0).randbytes(20 * shadow.BLOCK))
+    (data / "database").write_bytes(content)
+    copy = copy_of(data)
+    content[5 * shadow.BLOCK] ^= 1
+    (data / "database").write_bytes(content)
+    sizes = []
+    pread = os.pread
+    monkeypatch.setattr(os, "pread", lambda *args: (sizes.append(args[1]), pread(*args))[1])
+    copy.complete(contextlib.nullcontext)
+    assert sum(sizes) <= len(content)
+    assert (data.with_name("copy") / "database").read_bytes() == content
+
+
+@pytest.mark.parametrize("between", ["link", "directory", "shorter", "gone"])
+def test_content_that_returns_to_a_path_is_copied_again(data, between):
+    content = b"1" * 3 * shadow.BLOCK
+    file = data / "file"
+    file.write_bytes(content)
+    copy = copy_of(data)
+    file.unlink()
+    changes = {"link": lambda: file.symlink_to("/"), "directory": file.mkdir, "shorter": file.touch, "gone": list}
+    changes[between]()
+    copy.catch_up()
+    files.remove_tree(file)
+    file.write_bytes(content)
+    copy.complete(contextlib.nullcontext)
+    assert (data.with_name("copy") / "file").read_bytes() == content
 
 
 @pytest.mark.parametrize("slow_holds", [1, ATTEMPTS])
