@@ -286,6 +286,8 @@ def test_a_power_cut_of_the_node_ends_in_the_old_release_with_its_data(home, pha
     if phase == "starting":
         home.run_until(app.is_half_converted())
         home.on(NODE, diary.BREAK_CARD)
+    elif phase == "saving":  # it is over in a second, unless Docker does not finish the stop
+        home.run_until(f"{app.is_in_phase(phase)} && pkill -STOP dockerd")
     else:
         home.run_until(f"{app.is_in_phase(phase)} && pgrep restic")
     with home.powered_off(NODE):
