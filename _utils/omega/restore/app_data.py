@@ -63,6 +63,12 @@ class SavedData:
         """Return whether a path is at or below `path`, and was not excluded."""
         return within(path, self.path) and (self.is_dump or catalog.covers(self.snapshot, self.source_of(path)))
 
+    def max_size(self) -> int:
+        """Return an upper limit for `measure`, for which restic need not list the files."""
+        if self.is_dump or "summary" not in self.snapshot:
+            return self.measure()
+        return catalog.size_of(self.snapshot)
+
     def measure(self, part: Tree | None = None) -> int:
         """Return its bytes, or those of a part of its `source`."""
         part = part or Tree(self.source)

@@ -11,6 +11,7 @@ import contextlib
 import errno
 import glob
 import os
+import shutil
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -177,18 +178,18 @@ class Staging:
                 files.remove_tree(path)
 
     def _download(self, parts: list[TreePart]) -> None:
-        sizes = [part.item.measure(part.source) for part in parts]
+        sizes = _sizes(parts)
         required: Counter[int] = Counter()
         for part, size in zip(parts, sizes):
             device = os.stat(part.work).st_dev
             required[device] += size - _allocated_bytes(part.root)
             hint = "free some space, since the current data is kept too; see `rpiomega kept ls`"
             fetch.require_space(part.work, required[device], part.tree.path, hint)
-        for part, size in zip(parts, sizes):
+        for part in parts:
             if not part.item.is_dump:
                 reserved = required[os.stat(part.work).st_dev]
                 seed.from_live(part.tree, part.restored(part.tree.path), reserved, history.source(part.item.snapshot))
-                progress = progress_callback(self.dirs, part.tree.path, size)
+                progress = progress_callback(self.dirs, part.tree.path, 0)  # restic knows the total
                 app_data.download(part.item.snapshot, [part.source], part.root, ["--verify", "--delete"], progress)
                 _report(remove_privileges(part.restored(part.tree.path)))  # before a dump's container mounts it
 
@@ -285,6 +286,14 @@ class Staging:
             self._create_directory(tree, os.path.dirname(path))
             app_data.create_like(path, staged)
         return staged
+
+
+def _sizes(parts: list[TreePart]) -> list[int]:
+    """Return the bytes of each part; or more, if all that fits twice, which leaves room for `seed`."""
+    limits = [part.item.max_size() for part in parts]
+    if all(2 * sum(limits) + fetch.MARGIN <= shutil.disk_usage(part.work).free for part in parts):
+        return limits
+    return [part.item.measure(part.source) for part in parts]
 
 
 def _allocated_bytes(path: str) -> int:

@@ -221,6 +221,15 @@ def test_files_that_a_wildcard_keeps_out_of_the_backup_stay(shop):
     assert shop.staged() == {"media/film", "media/old/a.mkv", "media/new/b.mkv"}
 
 
+def test_with_ample_space_restic_does_not_list_the_files_twice(shop, monkeypatch):
+    shop.back_up()
+    run = Mock(wraps=restic.run)
+    monkeypatch.setattr(restic, "run", run)
+    shop.stage(Tree(str(shop.media), ["cache"]))
+    assert shop.staged() == {"media/film"}
+    assert not any("--dry-run" in call.args[1] for call in run.call_args_list)
+
+
 def test_an_interrupted_staging_continues_in_the_space_that_is_left(shop, monkeypatch):
     content = os.urandom(1 << 20) + bytes(2 << 20)
     (shop.media / "film").write_bytes(content)
