@@ -11,6 +11,7 @@ from typing import Any
 from omega.core import files, job
 
 WRITE_INTERVAL = 0.5  # seconds
+REPORT_INTERVAL = 10.0  # seconds after which the caller gets the bytes, even if the percentage is the same
 RATE_DELAY = 5.0  # seconds of a stage before its rate means anything
 
 
@@ -28,6 +29,7 @@ class Progress:
         self.content: dict[str, Any] = {"what": "", "group": "", "percent": 0, "bytes_done": 0, "bytes_total": 0}
         self._written = 0.0
         self._reported: tuple[str, str, int] | None = None
+        self._reported_at = 0.0
 
     def at(self, what: str, group: str = "", total: int = 0) -> None:
         """Begin the next stage of the run.
@@ -59,11 +61,12 @@ class Progress:
         what = self.content["what"]
         group = self.content["group"]
         percent = self.content["percent"]
-        if (what, group, percent) != self._reported:
+        now = time.monotonic()
+        if (what, group, percent) != self._reported or now - self._reported_at >= REPORT_INTERVAL:
             self._reported = what, group, percent
+            self._reported_at = now
             amounts = {key: self.content.get(key, 0) for key in ("bytes_done", "bytes_total", "rate")}
             job.progress(what, group=ascii(group)[1:-1], percent=percent, **amounts)  # a path may not be text
-        now = time.monotonic()
         if force or now - self._written >= WRITE_INTERVAL:
             self._written = now
             with contextlib.suppress(OSError):  # it is only for display: a full /run does not end the run

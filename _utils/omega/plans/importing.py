@@ -282,8 +282,8 @@ class CompareAnswers(Operation):
         stop = self.stop
         for newcomer in stop.newcomers:
             require_same_answers(cluster, stop.node, newcomer.version, newcomer.answers, self.timeout)
-        downtime = time.monotonic() - stop.stopped_at
-        cluster.say(f"{stop.names}: answers as before on {stop.node}, after {downtime:.0f} s of downtime")
+        seconds = time.monotonic() - stop.stopped_at
+        cluster.say(f"{stop.names}: answers as before on {stop.node}, {seconds:.0f} s after the stop")
 
 
 def require_same_answers(

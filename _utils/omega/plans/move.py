@@ -642,7 +642,7 @@ class StartOnTarget(Operation):
         stop = self.stop
         for app in stop.apps:
             cluster.call(stop.target, control.await_ready, app, stop.timeout)
-            cluster.say(f"{app} runs on {stop.target}, after {time.monotonic() - stop.stopped_at:.0f} s of downtime")
+            cluster.say(f"{app} runs on {stop.target}, ready {time.monotonic() - stop.stopped_at:.0f} s after its stop")
 
     def undo(self, cluster: Cluster) -> str:
         try:

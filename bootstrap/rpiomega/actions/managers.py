@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import time
 
 from omega.apps.node.placement import Placement, SwarmListing
 from rpiomega.errors import NodeError, Refused
@@ -10,7 +11,7 @@ from rpiomega.node.steps.call import Call
 from rpiomega.node.steps.service_list import list_swarm_services
 from rpiomega.node.steps.services import is_swarm_manager
 from rpiomega.remote import titles
-from rpiomega.remote.bulk import Row
+from rpiomega.remote.bulk import PROGRESS_INTERVAL, Row, joined
 from rpiomega.remote.node import Event, Node, Result
 from rpiomega.remote.session import Session
 from rpiomega.remote.ssh_errors import SshError
@@ -52,22 +53,33 @@ def _is_down(session: Session, name: str) -> bool:
 
 def connect(session: Session, name: str, wait: float | None = None) -> Node:
     """Return a connection to a node that prints the progress of calls and steps. `wait`: as for `Session.node`."""
-    last_line = ""
+    return Node(session.node(name, wait=wait).remote, _ProgressPrinter(session).print, session.wait)
 
-    def print_progress(event: Event) -> None:
-        nonlocal last_line
+
+class _ProgressPrinter:
+    """Prints a node's events. A download reports each percent, and gets a line for each tenth, or when one is due."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self._last_tenth = ("", -1.0)
+        self._printed_at = 0.0
+
+    def print(self, event: Event) -> None:
         if event["event"] == "progress" and event.get("percent") is not None:
-            percent = event["percent"] // 10 * 10  # a download reports each percent
-            line = f"{titles.progress(event['what'])}: {percent:.0f}%"
-            if line != last_line:
-                session.say(line)
-            last_line = line
+            self._print_download(event)
         elif event["event"] == "progress":
-            session.say(str(event["what"]))
+            self._session.say(str(event["what"]))
         elif event["event"] in ("note", "waiting"):
-            session.say(str(event["text"]))
+            self._session.say(str(event["text"]))
 
-    return Node(session.node(name, wait=wait).remote, print_progress, session.wait)
+    def _print_download(self, event: Event) -> None:
+        tenth = (event["what"], event["percent"] // 10)
+        amounts = titles.amounts(event)
+        is_due = amounts and time.monotonic() - self._printed_at >= PROGRESS_INTERVAL
+        if tenth != self._last_tenth or is_due:
+            self._session.say(joined(titles.progress(event["what"]), f"{event['percent']:.0f}%", amounts))
+            self._last_tenth = tenth
+            self._printed_at = time.monotonic()
 
 
 def connect_manager(session: Session, avoid: str = "") -> tuple[str, Node]:

@@ -69,6 +69,7 @@ STEPS = {
     "backup.plan": "checking what the backups will include",
     "backup_kit": "recording the check of the recovery kit",
     "backup_restore.find_app": "finding the backup",
+    "backup_restore.stage": "restoring",
     "backup_secrets": "keys of the backups",
     "drill": "restore drill",
     "usb_disk": "mounting the USB disk",

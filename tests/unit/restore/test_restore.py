@@ -7,6 +7,8 @@ import pathlib
 import shutil
 import subprocess
 import sys
+import time
+from unittest.mock import Mock
 
 import pytest
 import restic_program
@@ -20,6 +22,7 @@ from omega.core import job, rfc3339
 from omega.repository import catalog
 from omega.repository.errors import RestoreError
 from omega.restore.common import progress_callback
+from rpiomega.actions import managers
 from rpiomega.backup import restore
 from rpiomega.commands import cli
 from rpiomega.errors import CallError
@@ -220,6 +223,23 @@ def test_a_restore_reports_that_it_waits_for_the_lock_and_each_change_of_its_pro
     waiting, *events = map(json.loads, (tmp_path / "events").read_text().splitlines())
     assert waiting["event"] == "progress"
     assert [(event["group"], event["percent"]) for event in events] == [("/x", 0), ("/x", 50)]
+
+
+def test_a_long_restore_shows_its_bytes_its_rate_and_the_time_left_before_its_first_percent(tmp_path, monkeypatch):
+    lines = []
+    session = Mock(say=lines.append)
+    monkeypatch.setattr(managers, "Node", lambda remote, on_event, wait: on_event)
+    monkeypatch.setattr(time, "monotonic", lambda: seconds)
+    seconds = 1000
+    with job.called_by(job.Caller(report=managers.connect(session, "pi"))):
+        report = progress_callback(BackupDirs(run=str(tmp_path)), "/x", total=0)
+        for seconds in range(1001, 1022):
+            report({"bytes_restored": (seconds - 1000) * 10**6, "total_bytes": 36 * 10**8})
+    assert lines == [
+        "restoring: 0%",
+        "restoring: 0%: 10.0 MB of 3.6 GB, 1.0 MB/s, 60 min left",
+        "restoring: 0%: 20.0 MB of 3.6 GB, 1.0 MB/s, 60 min left",
+    ]
 
 
 def test_the_failure_cause_omits_generic_systemd_messages(tmp_path, monkeypatch):
