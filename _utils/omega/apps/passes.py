@@ -16,9 +16,9 @@ MIN_GAIN = 0.3  # the share by which a pass must be shorter than the one before,
 LIMIT_FACTORS = (1, 2, 4, 8)  # one for each attempt at the last pass
 
 
-def catch_up(run_pass: Callable[[], object], short: float, duration: float = math.inf) -> float:
+def catch_up(run_pass: Callable[[], object], short: float, duration: float = math.inf) -> None:
     """
-    Repeat a live pass for as long as that leaves less for the next. Return the seconds of the last one.
+    Repeat a live pass for as long as that leaves less for the next.
 
     :param short: the seconds of a pass after which little is left
     :param duration: those of the pass before this call
@@ -32,4 +32,3 @@ def catch_up(run_pass: Callable[[], object], short: float, duration: float = mat
         duration = time.monotonic() - started
         if duration > (1 - MIN_GAIN) * previous:
             break
-    return duration

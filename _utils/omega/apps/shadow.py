@@ -156,12 +156,14 @@ class ShadowCopy:
 
     def catch_up(self) -> None:
         """While the app runs, repeat passes for as long as that makes them shorter."""
-        self._duration = passes.catch_up(self._run_live_pass, SHORT_PASS)
+        passes.catch_up(self._run_live_pass, SHORT_PASS)
 
     def _run_live_pass(self) -> None:
         flushed = flush(list(self.places))
+        started = time.monotonic()  # other programs' writes may have slowed the flush, but do not lengthen a hold
         self.run_pass()
         self._flushed = flushed
+        self._duration = time.monotonic() - started
 
     def complete(self, hold: Callable[[], AbstractContextManager[object]]) -> None:
         """After `catch_up`, make the copy that of one instant. `hold` keeps all writers still during its block."""

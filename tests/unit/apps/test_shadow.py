@@ -9,6 +9,7 @@ import shutil
 import stat
 import subprocess
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import restic_program
@@ -257,6 +258,26 @@ def test_a_hold_that_takes_too_long_ends_and_is_tried_again(data, monkeypatch, s
         copy.complete(hold)
     assert len(holds) == min(slow_holds + 1, ATTEMPTS)
     assert (data.with_name("copy") / "file").read_text() == str(len(holds))
+
+
+def test_a_slow_flush_does_not_raise_the_limit_of_a_hold(data, monkeypatch):
+    clock = SimpleNamespace(now=0.0)
+    flush = shadow.flush
+
+    def slow_flush(paths):
+        clock.now += 60
+        return flush(paths)
+
+    @contextlib.contextmanager
+    def slow_hold():
+        with monkeypatch.context() as patch:
+            patch.setattr(shadow.time, "monotonic", itertools.count(step=30).__next__)
+            yield
+
+    monkeypatch.setattr(shadow, "flush", slow_flush)
+    monkeypatch.setattr(shadow.time, "monotonic", lambda: clock.now)
+    with pytest.raises(ShadowError, match="too fast"):
+        copy_of(data).complete(slow_hold)
 
 
 def test_with_reflinks_a_hold_neither_reads_a_changed_database_nor_needs_room_for_it(tmp_path, monkeypatch):
