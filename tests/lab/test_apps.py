@@ -290,7 +290,9 @@ def test_traefiks_labels_and_a_name_for_port_443(cluster, project):
     )
     neighbour.must_deploy(node="")
     assert neighbour.run("a", "wget -qO- http://first:8000/page") == "first"
-    assert cluster.rpiomega("move", "proxied", "--to", OTHER, "--yes").returncode == 1
+    cluster.must("move", "proxied", "--to", OTHER, "--yes")  # with the app that shares its network
+    assert neighbour.row()["nodes"] == [OTHER]
+    assert neighbour.run("a", "wget -qO- http://first:8000/page") == app.get("first", "/page") == "first"
 
 
 def test_a_published_port_keeps_the_clients_address(cluster, project):
