@@ -424,7 +424,8 @@ def test_an_app_stays_on_its_source_after_a_power_cut_at_either_end_of_a_move(cl
 
 
 def test_the_site_file_puts_app_data_on_a_disk(cluster, project):
-    cluster.on(OTHER, "mkdir -p /usb /mnt/usb && mount --bind /usb /mnt/usb; rmdir /srv/rpiomega-data; true")
+    cluster.on(OTHER, "echo '/usb /mnt/usb none bind,nofail 0 0' >> /etc/fstab")  # a later test boots this node
+    cluster.on(OTHER, "mkdir -p /usb /mnt/usb && mount /mnt/usb; rmdir /srv/rpiomega-data; true")
     cluster.edit_site(nodes={OTHER: {"app_data": "/mnt/usb/apps"}})
     cluster.must("apply", OTHER)
     app = project("ondisk").write("services: {a: {<<: *idle, volumes: ['/data']}}")
