@@ -8,7 +8,7 @@ from pathlib import Path
 from setuptools import find_packages, setup
 from setuptools.command.build_py import build_py
 
-# As in bootstrap/rpiomega/node/formula_tree.py. The links in salt/ are left out: a wheel cannot have links.
+# As in _utils/omega/board/formula/formula_tree.py. The links in salt/ are left out: a wheel cannot have links.
 FORMULA = ("salt", "_modules", "_states", "_pillar", "_utils", "pillar/top.sls")
 FOLDERS = {"rpiomega": "bootstrap"}
 if "editable_wheel" in sys.argv:  # the lab needs a checkout, and on package indexes `omega` is another project's name
@@ -23,7 +23,7 @@ def formula_files(path):
 
 
 def commit():
-    """Return the source tree's commit as rpiomega.provision.version shows it; "" if this is no git checkout."""
+    """Return the source tree's commit as rpiomega.version shows it; "" if this is no git checkout."""
     if not Path(".git").exists() or not shutil.which("git"):
         return ""
 

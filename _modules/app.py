@@ -13,14 +13,15 @@ import contextlib
 import os
 from dataclasses import asdict
 
-from omega.apps.node import assignment, control, inspection, kept, runtime
+from omega.apps.data import kept
 from omega.apps.records import in_progress, record_store
-from omega.core import execution, files, layout
-from omega.core import pillar as salt_pillar
-from omega.core.errors import BadInput
+from omega.apps.run import assignment, control, inspection, runtime
+from omega.board.site import nodes as site_nodes
 from omega.master import channel
 from omega.master import cluster as master
 from omega.master.unattended.run import UnattendedRun, UpdateSettings
+from omega.master.upgrade import minions
+from omega.master.upgrade.journal import upgrade_lock
 from omega.plans import kept as kept_plan
 from omega.plans import move as move_plan
 from omega.plans import restore as restore_plan
@@ -28,9 +29,9 @@ from omega.plans.cluster import SiteFacts
 from omega.plans.rollback import RollbackRequest, gather_rollback, plan_rollback, read_versions
 from omega.plans.update import UpdateOptions
 from omega.repository import catalog
-from omega.site import nodes as site_nodes
-from omega.upgrade import minions
-from omega.upgrade.journal import upgrade_lock
+from omega.system import execution, files, layout
+from omega.system import pillar as salt_pillar
+from omega.system.errors import BadInput
 
 __virtualname__ = "app"
 __func_alias__ = {"list_": "list"}

@@ -9,15 +9,15 @@ from dataclasses import asdict, replace
 
 from salt.exceptions import CommandExecutionError
 
-from omega.apps.node.checkpoints import snapshots as checkpoint_snapshots
+from omega.apps.data import snapshots as checkpoint_snapshots
 from omega.backup import first_backup, history, inventory, plan_volumes, retention, save
 from omega.backup import run as backup_run
 from omega.backup import settings as backup_settings
 from omega.backup.app_catalog import AppCatalog
-from omega.core import execution, layout
-from omega.core.errors import Failure
 from omega.repository import catalog, restic
 from omega.repository.errors import disk_errors
+from omega.system import execution, layout
+from omega.system.errors import Failure
 
 __virtualname__ = "backup"
 __func_alias__ = {"list_": "list"}

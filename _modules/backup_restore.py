@@ -7,23 +7,23 @@ import contextlib
 import os
 from dataclasses import asdict
 
-from omega.apps.node import file_access
+from omega.apps.data import file_access
+from omega.apps.model.trees import Tree
+from omega.apps.model.version import AppVersion
 from omega.apps.records.placement_history import newest_backup
-from omega.apps.trees import Tree
-from omega.apps.version import AppVersion
 from omega.backup import history, settings
 from omega.backup.app_catalog import AppCatalog
 from omega.backup.lock import run_lock
-from omega.core import execution
-from omega.docker import engine
+from omega.backup.restore import app_copy, app_data, saved_media, staging
+from omega.backup.restore import drill as drills
+from omega.backup.restore import file as restore_file
+from omega.backup.restore import node as restore_node
+from omega.backup.restore import transfer as transfers
+from omega.backup.restore import volume as restore_volume
+from omega.backup.restore.common import RestoreOptions
+from omega.board.docker import engine
 from omega.repository import restic
-from omega.restore import app_copy, app_data, saved_media, staging
-from omega.restore import drill as drills
-from omega.restore import file as restore_file
-from omega.restore import node as restore_node
-from omega.restore import transfer as transfers
-from omega.restore import volume as restore_volume
-from omega.restore.common import RestoreOptions
+from omega.system import execution
 
 __virtualname__ = "backup_restore"
 

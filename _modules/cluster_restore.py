@@ -5,16 +5,16 @@ Salt master.
 """
 
 from omega.backup import settings
-from omega.consul import client as consul_client
-from omega.core import execution
-from omega.core import pillar as salt_pillar
-from omega.core.errors import Failure
-from omega.recovery import consul as recovery_consul
-from omega.recovery import swarm as recovery_swarm
+from omega.backup.restore.common import RestoreOptions
+from omega.board.site import nodes as site_nodes
+from omega.cluster.consul import client as consul_client
+from omega.cluster.swarm import minion
+from omega.master.recovery import consul as recovery_consul
+from omega.master.recovery import swarm as recovery_swarm
 from omega.repository import restic
-from omega.restore.common import RestoreOptions
-from omega.site import nodes as site_nodes
-from omega.swarm import minion
+from omega.system import execution
+from omega.system import pillar as salt_pillar
+from omega.system.errors import Failure
 
 _engine, _store = minion.of_module(globals())
 

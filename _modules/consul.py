@@ -6,9 +6,10 @@ lock to one session, and that candidate is the leader. It stays leader until it 
 or its node fails. Each leader gets a *fence*, a number higher than that of every earlier leader, with which Consul
 rejects the writes of a leader that has been replaced (developer.hashicorp.com/consul/docs/automate/session).
 
-The protocol has one implementation, ``omega.consul.lock.hold``. ``elect`` and ``lock`` below call it, and so do the
-future managers of a new cluster: they compete for the key ``rpiomega/swarm/lock``, and only the winner runs ``docker
-swarm init`` (``omega.swarm.member.bootstrap``). While it does, ``consul.leader rpiomega/swarm/lock`` names it.
+The protocol has one implementation, ``omega.cluster.consul.lock.hold``. ``elect`` and ``lock`` below call it, and so do
+the future managers of a new cluster: they compete for the key ``rpiomega/swarm/lock``, and only the winner runs
+``docker swarm init`` (``omega.cluster.swarm.member.bootstrap``). While it does, ``consul.leader rpiomega/swarm/lock``
+names it.
 
 The functions for keys and sessions have the names of the module that was part of Salt until 3007. For the rest of
 Consul's API, use the ``consul`` command.
@@ -38,12 +39,14 @@ are consistent unless ``stale=True``. No result contains a token.
 import base64
 import time
 
-from omega.consul import client as consul_client
-from omega.consul import diagnose, execution, recover, snapshot, tokens
-from omega.consul import lock as consul_lock
-from omega.consul import servers as consul_servers
-from omega.consul.client import ConsulError
-from omega.consul.execution import (
+from omega.board.docker import containers, engine
+from omega.board.site import nodes as site_nodes
+from omega.cluster.consul import client as consul_client
+from omega.cluster.consul import diagnose, execution, recover, snapshot, tokens
+from omega.cluster.consul import lock as consul_lock
+from omega.cluster.consul import servers as consul_servers
+from omega.cluster.consul.client import ConsulError
+from omega.cluster.consul.execution import (
     as_int,
     as_seconds,
     failure,
@@ -53,12 +56,10 @@ from omega.consul.execution import (
     salt_function,
     success,
 )
-from omega.consul.policies import WORKER_TOKEN
-from omega.core import consul_agent, layout
-from omega.core import pillar as salt_pillar
-from omega.docker import containers, engine
-from omega.secrets import store
-from omega.site import nodes as site_nodes
+from omega.cluster.consul.policies import WORKER_TOKEN
+from omega.cluster.secrets import store
+from omega.system import consul_agent, layout
+from omega.system import pillar as salt_pillar
 
 __virtualname__ = "consul"
 __func_alias__ = {"list_": "list"}

@@ -1,7 +1,7 @@
 """Maintain this node's Docker Engine."""
 
-from omega.apps.node.images import unused
-from omega.core import execution
+from omega.apps.images import unused
+from omega.system import execution
 
 
 def __virtual__():

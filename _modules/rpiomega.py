@@ -4,9 +4,9 @@ Remove a node's Consul entries, its secrets on the master, and its local files. 
 `rpiomega remove NODE` calls these functions.
 """
 
-from omega.core import consul_agent, execution
-from omega.core import pillar as salt_pillar
-from omega.removal import node as removal_node
+from omega.master import removal as removal_node
+from omega.system import consul_agent, execution
+from omega.system import pillar as salt_pillar
 
 
 def __virtual__():

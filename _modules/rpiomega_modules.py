@@ -1,6 +1,6 @@
 """Identify the version of the formula's modules on this node."""
 
-from omega.core import package
+from omega.board.formula import package
 
 
 def digest():

@@ -11,9 +11,9 @@ visible to every minion.
 Errors are raised as CommandExecutionError, with the cause and a hint.
 """
 
-from omega.core import execution
-from omega.swarm import api, ca, minion, tokens
-from omega.swarm.api import MANAGER
+from omega.cluster.swarm import api, ca, minion, tokens
+from omega.cluster.swarm.api import MANAGER
+from omega.system import execution
 
 _engine, _store = minion.of_module(globals())
 

@@ -6,10 +6,10 @@ Part of the module `swarm`; see swarm.py for the conventions.
 
 import contextlib
 
-from omega.core import execution
-from omega.docker import engine as docker_engine
-from omega.docker import local_data
-from omega.swarm import minion
+from omega.board.docker import engine as docker_engine
+from omega.board.docker import local_data
+from omega.cluster.swarm import minion
+from omega.system import execution
 
 __virtualname__ = "swarm"
 

@@ -1,14 +1,14 @@
 """
 Deploy and remove the stacks of `rpiomega deploy`. Run these functions on a swarm manager.
 
-Part of the module `swarm`; see swarm.py for the conventions, and omega.swarm.stack.deployed for the protocol.
+Part of the module `swarm`; see swarm.py for the conventions, and omega.stacks.deployed for the protocol.
 """
 
-from omega.core import execution
-from omega.core import pillar as salt_pillar
-from omega.swarm import data_labels, minion
-from omega.swarm.api import SwarmError
-from omega.swarm.stack import deployed
+from omega.cluster.swarm import data_labels, minion
+from omega.cluster.swarm.api import SwarmError
+from omega.stacks import deployed
+from omega.system import execution
+from omega.system import pillar as salt_pillar
 
 __virtualname__ = "swarm"
 _engine, _store = minion.of_module(globals())

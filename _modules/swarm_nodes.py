@@ -9,15 +9,15 @@ import functools
 import os
 import time
 
-from omega.consul import client, engine_lock
-from omega.core import execution, files
-from omega.core import pillar as salt_pillar
-from omega.site import nodes as site_nodes
-from omega.swarm import api, data_labels, minion, probe, recover, tokens
-from omega.swarm import removal as swarm_removal
-from omega.swarm.member import roles
-from omega.swarm.member import run as member_run
-from omega.swarm.nodes import run as nodes_run
+from omega.board.site import nodes as site_nodes
+from omega.cluster.consul import client, engine_lock
+from omega.cluster.swarm import api, data_labels, minion, probe, recover, tokens
+from omega.cluster.swarm import removal as swarm_removal
+from omega.cluster.swarm.member import roles
+from omega.cluster.swarm.member import run as member_run
+from omega.cluster.swarm.nodes import run as nodes_run
+from omega.system import execution, files
+from omega.system import pillar as salt_pillar
 
 __virtualname__ = "swarm"
 _engine, _store = minion.of_module(globals())

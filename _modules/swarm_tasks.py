@@ -5,16 +5,17 @@ Part of the module `swarm`; see swarm.py for the conventions. The file's name mu
 import it in search of its own module `service`.
 """
 
-from omega.core import execution, swarm_objects
-from omega.core import pillar as salt_pillar
-from omega.services.drain import Drain
-from omega.services.rebalance import Rebalance
-from omega.site import nodes as site_nodes
-from omega.swarm import confinement, data_labels, minion, owner
-from omega.swarm import maintenance as swarm_maintenance
-from omega.swarm.nodes.labels import ACTIVE, HELD, MAINTENANCE, MEMBER, REMOTE
-from omega.swarm.stack import commits
-from omega.swarm.stack.tasks import restart_stopped
+from omega.board.site import nodes as site_nodes
+from omega.cluster import swarm_objects
+from omega.cluster.services.drain import Drain
+from omega.cluster.services.rebalance import Rebalance
+from omega.cluster.swarm import confinement, data_labels, minion, owner
+from omega.cluster.swarm import maintenance as swarm_maintenance
+from omega.cluster.swarm.nodes.labels import ACTIVE, HELD, MAINTENANCE, MEMBER, REMOTE
+from omega.cluster.swarm.tasks import restart_stopped
+from omega.stacks import commits
+from omega.system import execution
+from omega.system import pillar as salt_pillar
 
 __virtualname__ = "swarm"
 # Seconds. A task that ended sooner is taken for a one-off job, which must not be restarted every five minutes.

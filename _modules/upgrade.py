@@ -10,16 +10,16 @@ import logging
 
 from salt.exceptions import CommandExecutionError
 
-from omega.consul import client as consul_client
-from omega.core import execution, job, power
-from omega.core import pillar as salt_pillar
-from omega.site import nodes as site_nodes
-from omega.swarm import minion
-from omega.upgrade import facts as upgrade_facts
-from omega.upgrade import journal as upgrade_journal
-from omega.upgrade import minions, overlay, plan, ports, save, system, traefik
-from omega.upgrade import run as upgrade_run
-from omega.upgrade.errors import RETRY, UpgradeError
+from omega.board.site import nodes as site_nodes
+from omega.cluster.consul import client as consul_client
+from omega.cluster.swarm import minion
+from omega.master.upgrade import facts as upgrade_facts
+from omega.master.upgrade import journal as upgrade_journal
+from omega.master.upgrade import minions, overlay, plan, ports, save, system, traefik
+from omega.master.upgrade import run as upgrade_run
+from omega.master.upgrade.errors import RETRY, UpgradeError
+from omega.system import execution, job, power
+from omega.system import pillar as salt_pillar
 
 log = logging.getLogger(__name__)
 _engine, _store = minion.of_module(globals())
@@ -133,7 +133,7 @@ def facts(packages=False, backups=None):
 
     :param packages: update the package lists, and include the pending system packages
     :param backups: the section ``backup`` of the site file; None if the site has no backups
-    :return: dict, see ``omega.upgrade.facts.node``
+    :return: dict, see ``omega.master.upgrade.facts.node``
 
     CLI Example:
 
@@ -149,7 +149,7 @@ def swarm_status():
     """
     Return the swarm's nodes and the task counts of its services. Call this on a manager.
 
-    :return: dict, see ``omega.upgrade.facts.swarm_status``
+    :return: dict, see ``omega.master.upgrade.facts.swarm_status``
 
     CLI Example:
 

@@ -30,12 +30,12 @@ if sys.path[0] != (_UTILS := os.path.join(os.path.dirname(os.path.dirname(os.pat
 from salt.exceptions import SaltRenderError
 
 from omega.apps.records import record_store
-from omega.core import layout, package, revisions
-from omega.formula import digests
-from omega.network import wireguard
-from omega.secrets import store as secrets_store
-from omega.site import check, file
-from omega.site import nodes as site_nodes
+from omega.board.formula import digests, package, revisions
+from omega.board.network import wireguard
+from omega.board.site import check, file
+from omega.board.site import nodes as site_nodes
+from omega.cluster.secrets import store as secrets_store
+from omega.system import layout
 
 FORMULA = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 SCHEMA_FILE = os.path.join(FORMULA, "_pillar", "site_schema.json")
@@ -48,7 +48,7 @@ def ext_pillar(minion_id, pillar, secrets=layout.SECRETS, masters_site="", archi
     :param pillar: the pillar rendered so far; ignored, because the minion can forge it
     :param secrets: directory of the secret store, accessible only to its owner
     :param masters_site: for masterless runs, the path of a master's site file; the run is refused if this file exists
-    :param archives: a directory in ``file_roots`` that the master can write to, for `omega.core.package`
+    :param archives: a directory in ``file_roots`` that the master can write to, for `omega.board.formula.package`
     :return: ``rpiomega_secrets``, ``rpiomega_package`` (a `PackageVersion`), ``rpiomega_revisions`` (a `Revision` for
         each topic), ``rpiomega_master_key`` (the `MasterKey` that has signed them) and ``rpiomega_deputy`` (the
         monitoring node's deputy, or ""); ``{}`` for an unknown minion. With remote nodes in the tunnel also
@@ -120,7 +120,7 @@ def _node_secrets(site, minion_id, secrets):
 
 
 def _revisions(site, secrets, version):
-    """Return the pillar's keys for `omega.core.revisions`, which are the same for all nodes."""
+    """Return the pillar's keys for `omega.board.formula.revisions`, which are the same for all nodes."""
     store = secrets_store.Store(secrets)
     key = store.revision_key()
     hand_written = [os.path.join(secrets, name) for name in ("b2", "monitoring")]

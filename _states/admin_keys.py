@@ -3,8 +3,9 @@
 import os
 import pwd
 
-from omega.core import authorized_keys, files
-from omega.core.errors import Failure
+from omega.board import authorized_keys
+from omega.system import files
+from omega.system.errors import Failure
 
 
 @files.disk_errors_returned

@@ -5,8 +5,8 @@ import os
 import ssl
 import urllib.request
 
-from omega.core import apt, apt_rules, apt_sources, mask, openpgp
-from omega.core import files as core_files
+from omega.system import apt, apt_rules, apt_sources, mask, openpgp
+from omega.system import files as core_files
 
 KEYRINGS = apt_sources.KEYRINGS
 KEY_TIMEOUT = 30

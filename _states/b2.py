@@ -6,9 +6,9 @@ The credentials come from the node's pillar, never from a state file, and no res
 
 import os
 
-from omega.b2 import client, files
-from omega.core import files as core_files
-from omega.core import pillar as salt_pillar
+from omega.repository.b2 import client, files
+from omega.system import files as core_files
+from omega.system import pillar as salt_pillar
 
 ENV_FILE = "/etc/rpiomega/b2.env"
 

@@ -6,12 +6,13 @@ Secrets are read from the node's pillar and never appear in an SLS file, a retur
 
 import os
 
-from omega.apps.node import backup_guard, requirements, runtime
+from omega.apps.data import backup_guard
+from omega.apps.run import requirements, runtime
 from omega.backup import config_files, install, repositories
-from omega.core import apt, layout, pillar
-from omega.core import files as core_files
-from omega.core.errors import Failure
 from omega.repository import backup_disk, restic, restic_release
+from omega.system import apt, layout, pillar
+from omega.system import files as core_files
+from omega.system.errors import Failure
 
 FOLDER = layout.BACKUP_CONFIG
 

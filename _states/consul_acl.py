@@ -8,13 +8,13 @@ token before the token is registered, and no secret is ever read back from Consu
 import contextlib
 import os
 
-from omega.consul import agent, diagnose, transfer
-from omega.consul import client as consul_client
-from omega.consul import servers as consul_servers
-from omega.consul import tokens as consul_tokens
-from omega.core import consul_agent, files
-from omega.core import pillar as salt_pillar
-from omega.site import nodes as site_nodes
+from omega.board.site import nodes as site_nodes
+from omega.cluster.consul import agent, diagnose, transfer
+from omega.cluster.consul import client as consul_client
+from omega.cluster.consul import servers as consul_servers
+from omega.cluster.consul import tokens as consul_tokens
+from omega.system import consul_agent, files
+from omega.system import pillar as salt_pillar
 
 
 @files.disk_errors_returned

@@ -9,16 +9,16 @@ import contextlib
 import os
 from typing import NamedTuple
 
-from omega.consul import agent, diagnose, discovery, recover, retire, tokens, versions
-from omega.consul import client as consul_client
-from omega.consul import restart as consul_restart
-from omega.consul import servers as consul_servers
-from omega.core import consul_agent, files
-from omega.core import pillar as salt_pillar
-from omega.docker import containers
-from omega.docker import engine as docker_engine
-from omega.removal import node as removal_node
-from omega.site import nodes as site_nodes
+from omega.board.docker import containers
+from omega.board.docker import engine as docker_engine
+from omega.board.site import nodes as site_nodes
+from omega.cluster.consul import agent, diagnose, discovery, recover, retire, tokens, versions
+from omega.cluster.consul import client as consul_client
+from omega.cluster.consul import restart as consul_restart
+from omega.cluster.consul import servers as consul_servers
+from omega.master import removal
+from omega.system import consul_agent, files
+from omega.system import pillar as salt_pillar
 
 # Key in __context__. With test=True, `configured` tells `running` that the configuration would have changed.
 CONFIG_PENDING = "rpiomega.consul_agent.config_pending"
@@ -41,7 +41,7 @@ def upgradable(name, image, allow=False):
     Fail if changing the agent to this image would be a downgrade or skip too many releases. Changes nothing.
 
     It must run before ``configured``, because the configuration syntax depends on the version. The rules are in
-    ``omega.consul.versions``. An image whose tag and labels have no version cannot be checked, and fails too.
+    ``omega.cluster.consul.versions``. An image whose tag and labels have no version cannot be checked, and fails too.
 
     :param name: name of the agent's container
     :param image: the desired image
@@ -90,8 +90,8 @@ def configured(name, image, marker, raft_multiplier=5):
     The state fails without changes if:
 
     - the site file turns this server into a client. The comment lists the commands that retire it, using the pillar
-      ``consul_retire: <node>`` (``omega.consul.retire``);
-    - the agent or another server belongs to a cluster with other secrets (``omega.consul.discovery``).
+      ``consul_retire: <node>`` (``omega.cluster.consul.retire``);
+    - the agent or another server belongs to a cluster with other secrets (``omega.cluster.consul.discovery``).
 
     If the master has revoked the agent's secrets (``rpiomega.rotate_consul``), its container is removed first. After a
     rebuild, so is its data.
@@ -268,8 +268,8 @@ def running(name, image, config_dir, volume, timeout=300):
     """
     Ensure that the agent's container runs, and recreate it if its image or configuration has changed.
 
-    Servers restart one at a time, even if all nodes apply this state at once (``omega.consul.restart``). If the quorum
-    depends on this server, it keeps running and the state fails.
+    Servers restart one at a time, even if all nodes apply this state at once (``omega.cluster.consul.restart``). If the
+    quorum depends on this server, it keeps running and the state fails.
 
     :param name: name of the container
     :param image: the image, which must be present on the node
@@ -432,7 +432,7 @@ def _remove_agent(name):
         ret["changes"] = {name: "left Consul, removed"}
         if __opts__["test"]:
             return {**ret, "result": None, "comment": f"{name} would leave Consul and be removed"}
-        removal_node.leave_consul(removal_node.clients(__opts__, __pillar__), name)
+        removal.leave_consul(removal.clients(__opts__, __pillar__), name)
     except docker_engine.AbsentError:
         return {**ret, "changes": {}, "comment": f"Docker is not running, so neither is {name}"}
     except (docker_engine.EngineError, consul_client.ConsulError) as error:

@@ -6,9 +6,9 @@ Salt 3008 has no Docker states, and those of earlier releases could not predict 
 
 import os
 
-from omega.apps.node.images import durable_pull, image_pull
-from omega.core.errors import Failure
-from omega.docker import containers, engine, image_archive
+from omega.apps.images import durable_pull, image_pull
+from omega.board.docker import containers, engine, image_archive
+from omega.system.errors import Failure
 
 
 def image_present(name, archive=None):

@@ -10,13 +10,14 @@ import contextlib
 import json
 import os
 
-from omega.consul import client, engine_lock
-from omega.core import apt, apt_rules, files, layout
-from omega.docker import config, data, unmanaged
-from omega.docker import engine as docker_engine
-from omega.docker import packages as docker_packages
-from omega.docker import settings as docker_settings
-from omega.docker.service import DockerUnit
+from omega.board.docker import config, data
+from omega.board.docker import engine as docker_engine
+from omega.board.docker import packages as docker_packages
+from omega.board.docker import settings as docker_settings
+from omega.board.docker.service import DockerUnit
+from omega.cluster import unmanaged
+from omega.cluster.consul import client, engine_lock
+from omega.system import apt, apt_rules, files, layout
 
 HELD = layout.DOCKER_HELD
 STARTUP_TIMEOUT = 120

@@ -2,7 +2,7 @@
 
 import os
 
-from omega.core import apt, apt_rules, files
+from omega.system import apt, apt_rules, files
 
 
 def __virtual__():

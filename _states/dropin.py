@@ -2,7 +2,7 @@
 
 import os
 
-from omega.core import dropin, process
+from omega.system import dropin, process
 
 TIMEOUT = 60
 

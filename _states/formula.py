@@ -3,16 +3,16 @@ Keep the formula on the Salt master at a branch or tag of its git remote.
 
 A revision is activated only if it descends from the active one, is signed (if the site requires that), and renders for
 every node. It is checked out next to the active revision and activated by an atomic rename: see
-`omega.formula.releases`.
+`omega.board.formula.releases`.
 """
 
 import sys
 
 import salt.config
 
-from omega.core import git, process
-from omega.formula import checks, finish, render, served
-from omega.formula.releases import Releases, tip
+from omega.board.formula import checks, finish, render, served
+from omega.board.formula.releases import Releases, tip
+from omega.system import git, process
 
 
 def followed(

@@ -2,9 +2,9 @@
 
 import pathlib
 
-from omega.core import arp, files
-from omega.core import pillar as salt_pillar
-from omega.site import nodes as site_nodes
+from omega.board.site import nodes as site_nodes
+from omega.system import arp, files
+from omega.system import pillar as salt_pillar
 
 
 def available(name, interface, config):

@@ -7,7 +7,7 @@ import re
 
 from packaging.requirements import Requirement
 
-from omega.core import files, process
+from omega.system import files, process
 
 STAMP = "rpiomega.json"
 CURRENT = "current"

@@ -1,10 +1,11 @@
-"""Record what this node has applied. See `omega.core.revisions`."""
+"""Record what this node has applied. See `omega.board.formula.revisions`."""
 
 import dataclasses
 
-from omega.core import files, revisions
-from omega.core import pillar as salt_pillar
-from omega.site import nodes as site_nodes
+from omega.board.formula import revisions
+from omega.board.site import nodes as site_nodes
+from omega.system import files
+from omega.system import pillar as salt_pillar
 
 
 def recorded(name):

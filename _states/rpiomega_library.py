@@ -2,7 +2,7 @@
 
 import os
 
-from omega.core import library
+from omega.board.formula import library
 
 ARCHIVE = "rpiomega-package.zip"  # in the minion's cache; salt/rpiomega/modules.sls has usually downloaded it
 

@@ -21,17 +21,17 @@ state's arguments or return, in a log, or in the job cache.
 
 import functools
 
-from omega.consul import client, engine_lock
-from omega.core import pillar as salt_pillar
-from omega.removal import node as removal_node
-from omega.site import nodes as site_nodes
-from omega.swarm import absent as swarm_absent
-from omega.swarm import data_labels, manager, minion, returns, tokens
-from omega.swarm.api import WORKER
-from omega.swarm.member import loop, plan
-from omega.swarm.member import run as member_run
-from omega.swarm.nodes import run as nodes_run
-from omega.swarm.record import SwarmStore
+from omega.board.site import nodes as site_nodes
+from omega.cluster.consul import client, engine_lock
+from omega.cluster.swarm import absent as swarm_absent
+from omega.cluster.swarm import data_labels, manager, minion, returns, tokens
+from omega.cluster.swarm.api import WORKER
+from omega.cluster.swarm.member import loop, plan
+from omega.cluster.swarm.member import run as member_run
+from omega.cluster.swarm.nodes import run as nodes_run
+from omega.cluster.swarm.record import SwarmStore
+from omega.master import removal
+from omega.system import pillar as salt_pillar
 
 _engine, _store = minion.of_module(globals())
 
@@ -255,7 +255,7 @@ def absent(name, drain_timeout=120, demote_timeout=60):
     """
 
     def create():
-        store = SwarmStore(removal_node.clients(__opts__, __pillar__), __opts__["id"])
+        store = SwarmStore(removal.clients(__opts__, __pillar__), __opts__["id"])
         return swarm_absent.LeaveRun(_engine(), store, drain_timeout, demote_timeout)
 
     return returns.run_state(__opts__, name, create)

@@ -1,7 +1,7 @@
 """Manage the settings of the cluster's Docker Swarm. Part of the state module `swarm` (swarm.py)."""
 
-from omega.core import pillar as salt_pillar
-from omega.swarm import minion, returns, settings
+from omega.cluster.swarm import minion, returns, settings
+from omega.system import pillar as salt_pillar
 
 _engine, _store = minion.of_module(globals())
 

@@ -1,10 +1,10 @@
 """States for Docker Swarm stacks. They are part of the state module `swarm`: see swarm.py."""
 
-from omega.core import pillar as salt_pillar
-from omega.swarm import data_labels, minion, returns
-from omega.swarm.api import SwarmError
-from omega.swarm.stack import deployed
-from omega.swarm.stack import run as stack_run
+from omega.cluster.swarm import data_labels, minion, returns
+from omega.cluster.swarm.api import SwarmError
+from omega.stacks import deployed
+from omega.stacks import run as stack_run
+from omega.system import pillar as salt_pillar
 
 _engine, _store = minion.of_module(globals())
 

@@ -4,8 +4,8 @@ Salt's `service.running` runs systemctl seven times for a unit that is in order,
 enable a new one, which takes a board seconds. It also overlooks a change to the service that a timer starts.
 """
 
-from omega.core import systemctl
-from omega.core.errors import Failure
+from omega.system import systemctl
+from omega.system.errors import Failure
 
 
 def running(name, enable=False, reload=False):

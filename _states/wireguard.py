@@ -1,7 +1,7 @@
 """Manage the WireGuard tunnel between the nodes at home and the remote nodes."""
 
-from omega.core.errors import Failure
-from omega.network import wireguard
+from omega.board.network import wireguard
+from omega.system.errors import Failure
 
 
 def configured(name, config):

@@ -42,7 +42,7 @@ def pytest_unconfigure():
 @pytest.fixture(autouse=True)
 def idle_machine(monkeypatch):
     """The load of the machine that runs the tests does not extend their timeouts."""
-    monkeypatch.setattr("omega.core.timer.CGROUP", "/nonexistent")
+    monkeypatch.setattr("omega.system.timer.CGROUP", "/nonexistent")
 
 
 @pytest.fixture

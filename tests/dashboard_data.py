@@ -5,13 +5,13 @@ import math
 import re
 from types import SimpleNamespace
 
-from omega.apps.naming import folder_of, label_of
-from omega.core import schema
+from omega.apps.model.naming import folder_of, label_of
+from omega.backup.status import BackupState
+from omega.health.facts.cluster import ClusterStatus
+from omega.health.monitoring.history import History
+from omega.system import schema
 from rpiomega.health.dashboard.snapshot import DashboardSnapshot
 from rpiomega.health.status import view
-from rpiomega.node.backup import BackupState
-from rpiomega.node.steps.cluster import ClusterStatus
-from rpiomega.node.steps.history import History
 from rpiomega.remote.ssh import SshError
 from rpiomega.site.schema import Site
 

@@ -3,8 +3,8 @@
 import pathlib
 import shutil
 
-from omega.apps import naming
-from omega.apps.version import AppVersion
+from omega.apps.model import naming
+from omega.apps.model.version import AppVersion
 
 APP = "diary"
 LAST_WRITE = "written-while-stopping"

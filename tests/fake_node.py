@@ -2,10 +2,10 @@
 
 import json
 
-from omega.core import rpc
-from rpiomega.node.step import Step
-from rpiomega.node.steps.call import Call
-from rpiomega.node.steps.site_files import SITE
+from omega.agent import rpc
+from omega.agent.call import Call
+from omega.agent.step import Step
+from omega.board.formula.site_files import SITE
 from rpiomega.remote.node import Node, Outcome, Outcomes, key_of
 from rpiomega.site import seen
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import yaml
 
 SETTINGS = Path(__file__).parents[1] / "salt/rpiomega"
-LEGO_RELEASE = Path(__file__).parents[1] / "_utils/omega/names/lego_release.py"
+LEGO_RELEASE = Path(__file__).parents[1] / "_utils/omega/ingress/lego_release.py"
 # Without release candidates, and the tags of other modules or editions, such as Consul's api/v1.33.0.
 RELEASE_TAG = re.compile(r"refs/tags/v?(\d+(?:\.\d+)+)$", re.MULTILINE)
 

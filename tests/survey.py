@@ -17,8 +17,8 @@ from pathlib import Path
 
 import yaml
 
-from rpiomega.actions.build import Builds
-from rpiomega.apps import app, compose, ingress, names, permissions, stack
+from rpiomega.apps.deploy.build import Builds
+from rpiomega.apps.project import app, compose, ingress, names, permissions, stack
 from rpiomega.errors import BadInput
 
 NOT_WEB = {

@@ -1,4 +1,4 @@
-"""Bootstrap, laboratory and checks of an rpiomega cluster; everything here runs on the workstation but `node`."""
+"""The workstation's part of rpiomega: it reads, asks and prints. The code for nodes is in `omega`."""
 
 import os
 import sys

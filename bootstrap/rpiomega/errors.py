@@ -7,10 +7,10 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
-from omega.core.errors import BadInput as BadInput
-from omega.core.errors import ClassifiedFailure, Failure
-from omega.core.errors import NodeError as NodeError
-from omega.core.errors import Refused as Refused
+from omega.system.errors import BadInput as BadInput
+from omega.system.errors import ClassifiedFailure, Failure
+from omega.system.errors import NodeError as NodeError
+from omega.system.errors import Refused as Refused
 
 
 def report_hint(site_option: str = "") -> str:

@@ -8,7 +8,7 @@ import sqlite3
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from omega.core.errors import Failure
+from omega.system.errors import Failure
 from rpiomega import manual
 
 MAX_RESULTS = 5

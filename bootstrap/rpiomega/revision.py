@@ -12,9 +12,9 @@ from pathlib import Path
 from packaging.version import InvalidVersion, Version
 
 import rpiomega
+from omega.board.formula import formula_tree
 from rpiomega import paths
 from rpiomega.errors import Refused
-from rpiomega.node import formula_tree
 
 DOWNGRADE_HINT = (
     "update rpiomega on this machine (`rpiomega help upgrade`); "

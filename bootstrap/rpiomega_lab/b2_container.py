@@ -9,7 +9,7 @@ from pathlib import Path
 
 import docker
 
-from omega.core.polling import until
+from omega.system.polling import until
 from rpiomega_lab import engine, network
 from rpiomega_lab.engine import LabError
 from rpiomega_lab.state import Lab

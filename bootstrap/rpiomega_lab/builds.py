@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from docker.models.containers import Container
 
-from omega.core import mask, process
+from omega.system import mask, process
 from rpiomega_lab.engine import LabError
 
 STALL_TIMEOUT = 1200.0  # seconds without a new line; pip is silent while it compiles

@@ -10,8 +10,8 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from omega.apps.node import replicas
-from omega.core.polling import until
+from omega.apps.run import replicas
+from omega.system.polling import until
 from rpiomega_lab import household, ingress, pi, usb_disk
 from rpiomega_lab.engine import LabError
 from rpiomega_lab.state import Lab

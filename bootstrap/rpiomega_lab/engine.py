@@ -16,7 +16,7 @@ import requests.exceptions
 import urllib3.exceptions
 from docker.models.containers import Container
 
-from omega.core.errors import Failure
+from omega.system.errors import Failure
 
 LABEL = "rpiomega.lab"
 # linux/capability.h, in bit order. The three newest (PERFMON BPF CHECKPOINT_RESTORE) are left out: Docker 20.10 may

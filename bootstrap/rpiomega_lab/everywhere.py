@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from pathlib import Path
 
-from omega.core.polling import NotYet, until
+from omega.system.polling import NotYet, until
 from rpiomega_lab import engine
 from rpiomega_lab.cloud import instances
 from rpiomega_lab.engine import LabError

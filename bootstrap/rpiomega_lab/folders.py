@@ -9,9 +9,9 @@ import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from omega.core import files
-from omega.core.polling import TimedOut
-from rpiomega.provision import salt_builds
+from omega.system import files
+from omega.system.polling import TimedOut
+from rpiomega.setup import salt_builds
 from rpiomega_lab.engine import LabError
 
 SHARED_BUILDS = ".labs"  # not a valid cluster name

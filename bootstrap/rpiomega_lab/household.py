@@ -12,7 +12,7 @@ from typing import Any
 
 import dotenv
 
-from omega.core.polling import PAUSE, NotYet, until
+from omega.system.polling import PAUSE, NotYet, until
 from rpiomega_lab import ingress
 from rpiomega_lab.engine import LabError
 from rpiomega_lab.state import Lab

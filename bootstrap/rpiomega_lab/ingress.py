@@ -11,7 +11,7 @@ import ssl
 import tempfile
 from pathlib import Path
 
-from rpiomega.provision.scan import mdns
+from rpiomega.setup.scan import mdns
 from rpiomega.site.ingress import Ingress
 from rpiomega_lab.engine import LabError
 from rpiomega_lab.folders import atomic_file, cache_folder

@@ -12,7 +12,7 @@ import click
 from rich.live import Live
 from rich.text import Text
 
-from rpiomega.remote import report, terminal
+from rpiomega.output import report, terminal
 from rpiomega_lab.builds import DETAIL
 
 TAIL_LINES = 30

@@ -11,7 +11,7 @@ import docker
 import docker.errors
 from docker.models.containers import Container
 
-from omega.core.polling import PAUSE, NotYet, TimedOut, until, with_status
+from omega.system.polling import PAUSE, NotYet, TimedOut, until, with_status
 from rpiomega_lab import engine, machine, network, remote
 from rpiomega_lab.engine import LabError
 from rpiomega_lab.image import archive

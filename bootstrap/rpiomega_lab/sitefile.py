@@ -8,9 +8,9 @@ from typing import Any
 
 import yaml
 
-from omega.core import layout
+from omega.system import layout
 from rpiomega.backup.restic_program import DEBIAN_MIRROR, debian_mirror
-from rpiomega.provision import admins
+from rpiomega.remote import admins
 from rpiomega_lab import b2_container, cache, ingress, machine, registry
 from rpiomega_lab.engine import LabError
 from rpiomega_lab.state import Lab

@@ -14,7 +14,7 @@ import urllib.request
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from omega.core.polling import until, until_clear, with_status
+from omega.system.polling import until, until_clear, with_status
 from rpiomega_lab import archives, remote
 from rpiomega_lab.engine import LabError
 from rpiomega_lab.state import Lab

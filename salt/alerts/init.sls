@@ -1,5 +1,5 @@
 {#- The alert rules and Alertmanager, on the monitoring node; on its deputy, or without a history, only
-    Alertmanager, for omega.monitoring.watchdog. See docs/how-to/monitoring.md. -#}
+    Alertmanager, for omega.health.monitoring.watchdog. See docs/how-to/monitoring.md. -#}
 {% from 'rpiomega/map.jinja' import omega, packages with context %}
 {% import 'monitoring/package.jinja' as package with context %}
 {% set monitoring = omega.monitoring %}

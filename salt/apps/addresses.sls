@@ -1,4 +1,4 @@
-{#- Holds the addresses of this node's apps, and runs only while one has an address. See omega.apps.node.address. -#}
+{#- Holds the addresses of this node's apps, and runs only while one has an address. See omega.apps.address. -#}
 {% from 'rpiomega/map.jinja' import omega, node, roles with context %}
 {#- The ports that stay closed at the address of an app on the host network. #}
 {% set ports = [
@@ -51,7 +51,7 @@ apps.addresses:
             StartLimitIntervalSec=0
 
             [Service]
-            ExecStart=/usr/bin/python3 -IB {{ omega.consul.programs }}/omega/run.py omega.apps.node.address.daemon
+            ExecStart=/usr/bin/python3 -IB {{ omega.consul.programs }}/omega/run.py omega.apps.address.daemon
             WatchdogSec=15
             WatchdogSignal=SIGKILL
             Restart=on-failure

@@ -1,4 +1,4 @@
-{#- Starts the apps for which Swarm runs no supervisor. See _utils/omega/apps/node/autostart.py. -#}
+{#- Starts the apps for which Swarm runs no supervisor. See _utils/omega/apps/run/autostart.py. -#}
 {% from 'rpiomega/map.jinja' import omega with context %}
 
 include:
@@ -16,7 +16,7 @@ apps.autostart:
         ConditionDirectoryNotEmpty={{ omega.apps.versions }}
 
         [Service]
-        ExecStart=/usr/bin/python3 -IB {{ omega.consul.programs }}/omega/run.py omega.apps.node.autostart
+        ExecStart=/usr/bin/python3 -IB {{ omega.consul.programs }}/omega/run.py omega.apps.run.autostart
         Environment=MALLOC_ARENA_MAX=1
         Restart=on-failure
         RestartSec=10

@@ -1,4 +1,4 @@
-{#- Only on a node that the first release has set up. See _utils/omega/apps/node/first_release.py. -#}
+{#- Only on a node that the first release has set up. See _utils/omega/apps/run/first_release.py. -#}
 {% from 'rpiomega/map.jinja' import omega with context %}
 {% set host_data = pillar.get('rpiomega_secrets', {}).get('former_host_data', {}) %}
 
@@ -21,7 +21,7 @@ apps.first_release.units:
 
 apps.first_release:
   cmd.run:
-    - name: /usr/bin/python3 -I {{ omega.consul.programs }}/omega/run.py omega.apps.node.first_release
+    - name: /usr/bin/python3 -I {{ omega.consul.programs }}/omega/run.py omega.apps.run.first_release
     - stdin: {{ host_data | json | json }}
     - require:
       - systemd_unit: docker.service

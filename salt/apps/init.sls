@@ -39,8 +39,9 @@ apps.supervisor:
 {#- The first two are for the dashboard. A board without a clock knows the time of its boot only once it has
     reached a time server. #}
 {% for job, module, after_boot, interval in [
-    ('boot-event', 'core.events', '3min', ''), ('update-check', 'apps.node.images.update_check', '20min', '12h'),
-    ('checkpoint-expiry', 'apps.node.checkpoints.store', '30min', '12h')] %}
+    ('boot-event', 'omega.system.events', '3min', ''),
+    ('update-check', 'omega.apps.images.update_check', '20min', '12h'),
+    ('checkpoint-expiry', 'omega.apps.data.store', '30min', '12h')] %}
 apps.{{ job }}:
   file.managed:
     - names:
@@ -49,7 +50,7 @@ apps.{{ job }}:
             # Managed by Salt, salt/apps/init.sls.
             [Service]
             Type=oneshot
-            ExecStart=/usr/bin/python3 -I {{ omega.consul.programs }}/omega/run.py omega.{{ module }}
+            ExecStart=/usr/bin/python3 -I {{ omega.consul.programs }}/omega/run.py {{ module }}
       - /etc/systemd/system/rpiomega-{{ job }}.timer:
         - contents: |
             # Managed by Salt, salt/apps/init.sls.
@@ -58,7 +59,7 @@ apps.{{ job }}:
             {{ 'OnUnitActiveSec=' ~ interval if interval }}
 {% endfor %}
 
-{#- The path is omega.core.layout.SEALED_COPIES. #}
+{#- The path is omega.system.layout.SEALED_COPIES. #}
 apps.sealed:
   file.managed:
     - names:
@@ -71,7 +72,7 @@ apps.sealed:
             StartLimitIntervalSec=0
 
             [Service]
-            ExecStart=/usr/bin/python3 -I {{ omega.consul.programs }}/omega/run.py omega.apps.node.sealed.expiry
+            ExecStart=/usr/bin/python3 -I {{ omega.consul.programs }}/omega/run.py omega.apps.sealed.expiry
             Restart=on-failure
             RestartSec=1min
       - /etc/systemd/system/rpiomega-sealed.path:

@@ -1,4 +1,4 @@
-{#- Finishes an update whose command is gone, as after a power cut. See _utils/omega/apps/node/recovery.py. -#}
+{#- Finishes an update whose command is gone, as after a power cut. See _utils/omega/apps/run/recovery.py. -#}
 {% from 'rpiomega/map.jinja' import omega with context %}
 
 include:
@@ -17,7 +17,7 @@ apps.releases:
             StartLimitIntervalSec=0
 
             [Service]
-            ExecStart=/usr/bin/python3 -I {{ omega.consul.programs }}/omega/run.py omega.apps.node.recovery
+            ExecStart=/usr/bin/python3 -I {{ omega.consul.programs }}/omega/run.py omega.apps.run.recovery
       - /etc/systemd/system/rpiomega-releases.path:
         - contents: |
             # Managed by Salt, salt/apps/releases.sls.

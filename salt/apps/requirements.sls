@@ -1,4 +1,4 @@
-{#- Watches the apps' disks, shares and devices, on a node whose apps have any. See _utils/omega/apps/node/watcher.py. -#}
+{#- Watches the apps' disks, shares and devices, on a node whose apps have any. See _utils/omega/apps/run/watcher.py. -#}
 {% from 'rpiomega/map.jinja' import omega with context %}
 
 include:
@@ -19,7 +19,7 @@ apps.requirements:
 
             [Service]
             # No option here may create a mount namespace.
-            ExecStart=/usr/bin/python3 -IB {{ omega.consul.programs }}/omega/run.py omega.apps.node.watcher
+            ExecStart=/usr/bin/python3 -IB {{ omega.consul.programs }}/omega/run.py omega.apps.run.watcher
             Environment=MALLOC_ARENA_MAX=1
             RuntimeDirectory=rpiomega-requirements
             Restart=on-failure

@@ -1,4 +1,4 @@
-{#- Lets a node that was off catch up, or learn that it was removed. See _utils/omega/core/revisions.py. -#}
+{#- Lets a node that was off catch up, or learn that it was removed. See _utils/omega/board/formula/revisions.py. -#}
 {% from 'rpiomega/map.jinja' import omega, node, roles with context %}
 {% set units = '/etc/systemd/system/rpiomega-' %}
 {% set is_asked = 'master' in roles or 'manager' in roles %}

@@ -18,7 +18,7 @@ docker.images:
     - name: rpiomega-images
 {% endif %}
 
-{#- Otherwise a deployment that lacks space removes unused images: see omega.apps.node.images.unused. #}
+{#- Otherwise a deployment that lacks space removes unused images: see omega.apps.images.unused. #}
 docker.images.keep:
 {% if docker.unused_images %}
   file.absent:

@@ -1,4 +1,4 @@
-{#- An nftables table of our own. The bootstrap adds new addresses to it: see rpiomega.node.steps.firewall. -#}
+{#- An nftables table of our own. The bootstrap adds new addresses to it: see omega.board.network.firewall. -#}
 {% from 'rpiomega/map.jinja' import omega, master, node, roles with context %}
 {% from 'ingress/clients.jinja' import private_networks with context %}
 {% set ruleset = '/etc/rpiomega/firewall.nft' %}
@@ -13,7 +13,7 @@
 {% do pools.append({'network': '%#x' % (number - number % size), 'mask': '%#x' % (2 ** 32 - size)}) %}
 {% endfor %}
 {#- The routing mesh would publish every port on a remote node's public address, so its default is to drop. SSH stays
-    open to all, because the address at home changes. 51900 is omega.network.wireguard.PORT. #}
+    open to all, because the address at home changes. 51900 is omega.board.network.wireguard.PORT. #}
 {% set remote = true if node.get('remote') or node.get('cloud') else false %}
 {% set firewall = dict(omega.firewall) %}
 {% if remote %}

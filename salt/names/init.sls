@@ -1,4 +1,4 @@
-{#- Publishes each routed NAME.local by mDNS, and issues its certificate. See omega.names.daemon. -#}
+{#- Publishes each routed NAME.local by mDNS, and issues its certificate. See omega.ingress.daemon. -#}
 {% from 'rpiomega/map.jinja' import omega, node, roles with context %}
 {% set authority = '/etc/rpiomega/local-ca' %}
 {% set unit = '/etc/systemd/system/rpiomega-names.service' %}

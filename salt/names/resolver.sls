@@ -1,4 +1,4 @@
-{#- The name server and the CA with which apps call https://NAME.local; omega.apps.node.local_names gives them both.
+{#- The name server and the CA with which apps call https://NAME.local; omega.apps.run.local_names gives them both.
 
     dnsmasq forwards all other names to the node's own name servers. It does not use port 53, which a DNS server of the
     owner may need: nftables redirects one link-local address to it. -#}

@@ -21,7 +21,7 @@ packages:
     - python3-dev
     - python3-pip
     - python3-venv
-  # What the states install. `rpiomega up` gives a new board its groups together with Salt: rpiomega.provision.packages.
+  # What the states install. `rpiomega up` gives a new board its groups together with Salt: rpiomega.setup.packages.
   groups:
     alertmanager: [prometheus-alertmanager]
     dashboard: [python3-flask, python3-packaging, python3-waitress]
@@ -67,7 +67,7 @@ docker:
       vendor: [docker.io, docker-cli, containerd, runc, podman-docker]
       distribution: [docker-ce, docker-ce-cli, docker-ce-rootless-extras, containerd.io]
 
-# omega.core.layout, omega.apps.naming and omega.master.channel have the same values.
+# omega.system.layout, omega.apps.model.naming and omega.master.channel have the same values.
 apps:
   data: /srv/rpiomega-data
   versions: /var/lib/rpiomega/apps
@@ -75,7 +75,7 @@ apps:
   supervisor_image: localhost:1/rpiomega/supervisor:1   # no registry can have this name
   compose: {vendor: docker-compose-plugin, Debian: docker-compose, Ubuntu: docker-compose-v2}
 
-# omega.core.layout, omega.apps.node.replicas and salt/replication/files/pool.sh have the same values.
+# omega.system.layout, omega.apps.run.replicas and salt/replication/files/pool.sh have the same values.
 replication:
   port: 5492
   image: /srv/rpiomega-data/rpiomega.pool
@@ -100,7 +100,7 @@ rest_server:
 b2:
   venv: /opt/rpiomega/b2
 
-# From the external pillar: omega.core.package.PackageVersion.
+# From the external pillar: omega.board.formula.package.PackageVersion.
 package: {source: '', modules: '', library: ''}
 
 consul:
@@ -111,7 +111,7 @@ consul:
   ready_timeout: 900   # seconds: other nodes may still be installing Docker
   programs: /usr/local/lib/rpiomega
   snapshot_dir: /var/lib/rpiomega/consul-snapshots
-  kept_state: /var/lib/rpiomega/before-rebuild   # omega.core.layout.KEPT_STATE
+  kept_state: /var/lib/rpiomega/before-rebuild   # omega.system.layout.KEPT_STATE
   management_token: /etc/rpiomega/secrets/consul/management.token
 
 ingress:
@@ -120,13 +120,13 @@ ingress:
   proxy_script: /etc/rpiomega/docker-proxy.lua
   api_dir: /var/lib/rpiomega/ingress/api
   dynamic_dir: /var/lib/rpiomega/ingress/dynamic
-  # Ports on the loopback interface of Traefik's container. omega.core.routes has the same names.
+  # Ports on the loopback interface of Traefik's container. omega.system.routes has the same names.
   entry_points: {web: 8000, websecure: 8001, public-http: 8002, public: 8003}
-  # Those that Traefik publishes on its node; see salt/keepalived/files/ports.nft. omega.core.routes has the same.
+  # Those that Traefik publishes on its node; see salt/keepalived/files/ports.nft. omega.system.routes has the same.
   ports: {http: 5488, https: 5489}
   acme_settings: /etc/rpiomega/acme.json
 
-# The resolver of the apps on each node at home. omega.apps.node.local_names has the same address and path.
+# The resolver of the apps on each node at home. omega.apps.run.local_names has the same address and path.
 names:
   resolver: 169.254.53.53
   resolver_port: 5493
@@ -138,7 +138,7 @@ dashboard:
   port: 5495
   settings: /etc/rpiomega/dashboard.json
 
-# omega.core.revisions has the same values.
+# omega.board.formula.revisions has the same values.
 catch_up:
   port: 5487
   record: /etc/rpiomega/revisions.json
@@ -152,7 +152,7 @@ monitoring:
   alertmanager: 127.0.0.1:9093
   config_dir: /etc/rpiomega/monitoring
   rules_dir: /etc/rpiomega/monitoring/rules
-  collector_settings: /etc/rpiomega/metrics.json    # omega.monitoring.consul_health has the same path
+  collector_settings: /etc/rpiomega/metrics.json    # omega.health.monitoring.consul_health has the same path
   text_dir: /run/rpiomega-metrics                   # RuntimeDirectory of salt/consul/files/health.service
   storage: /var/lib/rpiomega/prometheus
   retention: {time: 30d, size: 500MB}
@@ -174,7 +174,7 @@ image_cache:
   folder: /var/lib/docker-registry
   container: rpiomega-image-cache
 
-# The registry for built images. omega.core.built_images has the same values.
+# The registry for built images. omega.apps.model.built_images has the same values.
 registry:
   ports: {pull: 5490, push: 5491}
   config: /etc/docker/registry/rpiomega

@@ -1,4 +1,4 @@
-{#- The formula's code: see omega.core.package. -#}
+{#- The formula's code: see omega.board.formula.package. -#}
 include:
   - rpiomega.modules
   - rpiomega.library

@@ -1,4 +1,4 @@
-{#- The code of the programs that run outside Salt: see omega.core.library.
+{#- The code of the programs that run outside Salt: see omega.board.formula.library.
 
     A daemon's unit has the library's digest in a comment. So its state restarts the daemon even if another run, such as
     `state.apply apps`, has installed the new code. -#}

@@ -7,7 +7,7 @@
 {% set installed = salt['file.file_exists'](opts.extension_modules ~ '/modules/rpiomega_modules.py') %}
 {% set digest = salt.get('rpiomega_modules.digest') if installed else none %}
 {% if not package.get('modules') or not digest or digest() != package.modules %}
-{#- The package installs itself (omega.core.package), and stays in the cache for rpiomega.library. Without it, Salt
+{#- The package installs itself (omega.board.formula.package), and stays in the cache for rpiomega.library. Without it, Salt
     fetches the modules one by one, from all environments of the top file: it deletes those that it has not fetched. #}
 {% set archive = package.get('source') and salt['cp.get_file'](package.source, opts.cachedir ~ '/rpiomega-package.zip') %}
 {% if not archive or salt['cmd.retcode']([grains.pythonexecutable, '-I', archive, opts.extension_modules], python_shell=False) %}

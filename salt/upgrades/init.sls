@@ -30,7 +30,7 @@ include:
 {% set unit = '/etc/systemd/system/apt-daily-upgrade.service.d/rpiomega.conf' %}
 {% set lists_unit = '/etc/systemd/system/apt-daily.service.d/rpiomega.conf' %}
 {#- apt's daily jobs exit with 0 after a failure, but renew their stamp only after a success. A stamp that is older than
-    `days` calendar days leaves a marker for omega.core.security_updates, with the time of the first failure. #}
+    `days` calendar days leaves a marker for omega.board.security_updates, with the time of the first failure. #}
 {% set stamps = '/var/lib/apt/periodic' %}
 {% macro mark_failure(stamp, days) -%}
 /bin/sh -c 'cd {{ stamps }}; if find {{ stamp }} -daystart -mtime -{{ days }} | grep -q .; {# -#}

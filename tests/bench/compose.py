@@ -10,7 +10,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from statistics import median
 
-from omega.core.polling import until
+from omega.system.polling import until
 from rpiomega_lab import ingress
 from rpiomega_lab.engine import LabError
 from tests.bench.meter import Meter

@@ -6,9 +6,9 @@ import json
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from omega.apps.node import lease, replicas
-from omega.core.polling import until
+from omega.apps.run import lease, replicas
 from omega.replication.protocol import Timing
+from omega.system.polling import until
 from rpiomega_lab import diary, engine, pi, sitefile
 from rpiomega_lab.diary import APP
 from rpiomega_lab.engine import LabError

@@ -17,8 +17,8 @@ from pathlib import Path
 import psutil
 import yaml
 
-from omega.apps import naming
-from omega.core.polling import until
+from omega.apps.model import naming
+from omega.system.polling import until
 from rpiomega_lab import state, usb_disk
 from tests.bench import compose
 from tests.bench.meter import Meter, temporary_lab

@@ -9,8 +9,8 @@ import shlex
 import time
 from pathlib import Path
 
-from omega.core import layout
-from omega.core.polling import until
+from omega.system import layout
+from omega.system.polling import until
 from rpiomega_lab import sitefile
 from tests.bench.compose import deploy_servers
 from tests.bench.meter import Meter

@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
-from omega.apps import naming
+from omega.apps.model import naming
 from omega.backup.groups import STAGING
 from tests.bench import home, update
 from tests.bench.home import NODE, RESTIC

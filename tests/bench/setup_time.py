@@ -6,7 +6,7 @@ import json
 from collections.abc import Callable
 from importlib import metadata
 
-from omega.core.polling import until
+from omega.system.polling import until
 from rpiomega_lab import state
 from rpiomega_lab.engine import LabError
 from tests.bench.meter import Meter, temporary_lab

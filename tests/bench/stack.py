@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import click
 
-from omega.core.polling import until
+from omega.system.polling import until
 from rpiomega_lab import ingress
 from rpiomega_lab.engine import LabError
 from tests.bench.meter import Meter

@@ -10,7 +10,7 @@ from statistics import median
 
 import yaml
 
-from omega.core.polling import until
+from omega.system.polling import until
 from rpiomega_lab import usb_disk
 from tests.bench.meter import Meter
 from tests.lab import ledger

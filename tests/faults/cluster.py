@@ -17,7 +17,7 @@ import results
 import yaml
 from nodes import FOLDER, SALT_PYTHON, Failed, Nodes
 
-from omega.core import dockerd
+from omega.system import dockerd
 from rpiomega_lab import archives, engine, lifecycle, pi, remote, state
 from tests import saved_labs
 

@@ -13,8 +13,8 @@ import time
 
 sys.path[:0] = glob.glob("/var/cache/salt/minion/extmods/utils")
 
-from omega.consul import client as consul_client  # noqa: E402
-from omega.consul import lock as consul_lock  # noqa: E402
+from omega.cluster.consul import client as consul_client  # noqa: E402
+from omega.cluster.consul import lock as consul_lock  # noqa: E402
 
 AGENT = "/etc/rpiomega/consul/consul.json"
 

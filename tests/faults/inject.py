@@ -7,7 +7,7 @@ import contextlib
 from cluster import Cluster, power
 from nodes import FOLDER, SALT_PYTHON, TROUBLE, Failed, Job, Unsupported
 
-from omega.core import layout
+from omega.system import layout
 from rpiomega_lab import image, slow_card
 
 MARK = "rpiomega-faults"
@@ -208,7 +208,7 @@ class Injector:
     # -- breakpoints ---------------------------------------------------------------------------------------
 
     def pause_at(self, node: str, place: str, after: bool = False) -> Pause:
-        """Create a Pause at a function of the product's utils, such as `omega.swarm.record.SwarmStore.write_record`."""
+        """Create a Pause at a function of the product's utils, such as `omega.cluster.swarm.api.Engine.join`."""
         return Pause(self.cluster, node, place, after)
 
 

@@ -10,7 +10,7 @@ import replicated
 from cluster import COUNT, Cluster
 from replicated import POOL, TIMING, await_protection
 
-from omega.core import layout
+from omega.system import layout
 from rpiomega_lab import diary, engine, lifecycle
 from rpiomega_lab.diary import APP
 from tests import saved_labs

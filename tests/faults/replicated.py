@@ -7,10 +7,10 @@ import time
 
 from nodes import Failed
 
-from omega.core import layout
 from omega.replication import records
 from omega.replication.daemon import TIMING_VARIABLE
 from omega.replication.protocol import Record, Timing
+from omega.system import layout
 from rpiomega_lab import diary
 from rpiomega_lab.diary import APP
 

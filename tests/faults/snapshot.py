@@ -13,8 +13,8 @@ import tempfile
 
 sys.path[:0] = glob.glob("/var/cache/salt/minion/extmods/utils")
 
-from omega.consul import client as consul_client  # noqa: E402
-from omega.consul import lock, snapshot  # noqa: E402
+from omega.cluster.consul import client as consul_client  # noqa: E402
+from omega.cluster.consul import lock, snapshot  # noqa: E402
 
 MANAGEMENT = "/etc/rpiomega/secrets/consul/management.token"
 LOCK = "rpiomega/swarm/lock"

@@ -34,7 +34,7 @@ def ids(cluster):
 def test_f02_the_holder_is_killed_before_recording_its_intent(fault, cluster):
     unmade(fault, cluster)
     first, *others = cluster.managers[1:] + cluster.managers[:1]
-    pause = fault.pause_at(first, "omega.swarm.record.SwarmStore.write_record")
+    pause = fault.pause_at(first, "omega.cluster.swarm.record.SwarmStore.write_record")
     cluster.call_later(first, "state.single", "swarm.member", "faults", patch=pause.patch)
     pause.wait()
     held = cluster.ask(first, ["consul", "GET", "/v1/kv/rpiomega/swarm/lock"])[0][1][0]
@@ -65,7 +65,7 @@ def both(fault, cluster):
     """Kill the first manager between init and ready, check the others, and restart it."""
     unmade(fault, cluster)
     first, *others = cluster.managers[1:] + cluster.managers[:1]
-    pause = fault.pause_at(first, "omega.swarm.api.Engine.init", after=True)
+    pause = fault.pause_at(first, "omega.cluster.swarm.api.Engine.init", after=True)
     cluster.call_later(first, "state.single", "swarm.member", "faults", patch=pause.patch)
     pause.wait()
     made = ids(cluster)
@@ -109,7 +109,7 @@ def test_g01_the_managers_are_unreachable_while_a_node_joins(fault, cluster):
     unmade(fault, cluster)
     node = cluster.workers[0]
     cluster.must_apply(*cluster.managers, sls="swarm")
-    pause = fault.pause_at(node, "omega.swarm.api.Engine.join")
+    pause = fault.pause_at(node, "omega.cluster.swarm.api.Engine.join")
     run = cluster.call_later(node, "state.single", "swarm.member", "faults", patch=pause.patch)
     pause.wait()
     fault.begins(f"2377/tcp of all managers silent for 60 s, from the request of {node} to join")

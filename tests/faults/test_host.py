@@ -14,7 +14,7 @@ from test_swarm import leave, reachable, running, spread
 def test_f41_the_engine_restarts_in_the_middle_of_a_join(fault, cluster):
     node = cluster.workers[0]
     leave(fault, cluster, node)
-    pause = fault.pause_at(node, "omega.swarm.api.Engine.join")
+    pause = fault.pause_at(node, "omega.cluster.swarm.api.Engine.join")
     job = cluster.call_later(node, "state.single", "swarm.member", "faults", patch=pause.patch)
     pause.wait()
     fault.begins(f"engine of {node} restarted as it sends its request to join")
@@ -202,7 +202,7 @@ def test_f44_no_memory_cgroup_or_no_vxlan(fault, cluster):
     result = cluster.member(node)
     assert result["result"] is True, result["comment"]
     # runc requires the real cgroup files, and a virtual Pi gets no advice about boot flags.
-    fault.measured["no memory cgroup"] = "not testable here; see tests/modules/swarm/test_swarm_check.py, -k f44"
+    fault.measured["no memory cgroup"] = "not testable here; see tests/modules/cluster/test_swarm_check.py, -k f44"
 
 
 def test_g12_an_sd_card_becomes_read_only(fault, cluster):

@@ -15,10 +15,10 @@ import replicated
 from replica_lab import FAILOVER, FOLDER, containers, cut, fail_over, runs_on
 from replicated import POOL, TIMING, await_protection, entries, record, with_live
 
-from omega.apps.node import replicas
-from omega.core import layout
+from omega.apps.run import replicas
 from omega.replication import records
 from omega.replication.pool import SNAPSHOT
+from omega.system import layout
 from rpiomega_lab import diary, engine, registry
 from rpiomega_lab.diary import APP
 

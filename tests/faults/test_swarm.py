@@ -247,7 +247,7 @@ def test_g07_entries_of_incomplete_joins_are_removed(fault, cluster):
     assert (young["result"], young["changes"], nameless(cluster)) == (True, {}, left), young
     first = min(left)
     cluster.run(manager, f"docker node rm {first}")
-    aged = reconciled(cluster, patch="import omega.swarm.nodes.plan as plan; plan.JOIN_EXPIRY = 1")
+    aged = reconciled(cluster, patch="import omega.cluster.swarm.nodes.plan as plan; plan.JOIN_EXPIRY = 1")
     assert aged["result"] is True and len(aged["changes"]["removed"]) == 2, aged
     fault.recovers("no entry without a hostname", lambda: not nameless(cluster))
     assert findings(cluster, "unfinished-join") == []

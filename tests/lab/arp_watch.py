@@ -9,7 +9,7 @@ import socket
 import sys
 import time
 
-import arp  # omega.core.arp, which the test puts beside this file
+import arp  # omega.system.arp, which the test puts beside this file
 
 INTERVAL = 0.1  # seconds
 

@@ -6,7 +6,7 @@ import time
 
 import dashboard_data
 
-from omega.core import rfc3339
+from omega.system import rfc3339
 from rpiomega_lab import ingress, remote
 
 FORECAST = "back in about a minute"

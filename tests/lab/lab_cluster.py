@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 import yaml
 from salt.utils.dictupdate import update
 
-from omega.core import layout, polling
+from omega.system import layout, polling
 from rpiomega import revision
 from rpiomega_lab import engine, household, lifecycle, pi, remote, sitefile
 from rpiomega_lab.cloud import apis, instances

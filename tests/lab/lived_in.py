@@ -18,7 +18,7 @@ from pathlib import Path
 import lived_in_writers as writers
 from lived_in_writers import PASSWORDS
 
-from omega.core import polling
+from omega.system import polling
 from rpiomega_lab import cache, engine, image, pi, registry, state, vendor
 
 SOURCES = Path(__file__).resolve().with_name("lived_in_projects")

@@ -11,7 +11,7 @@ import json
 import re
 import subprocess
 
-from omega.core import layout
+from omega.system import layout
 from rpiomega_lab import engine, network, pi
 
 NOBODY = 254  # in the new subnet

@@ -4,7 +4,7 @@ import contextlib
 import json
 import urllib.request
 
-from omega.core import polling
+from omega.system import polling
 from rpiomega_lab import b2_container, engine
 
 PORT = 2586

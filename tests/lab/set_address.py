@@ -8,13 +8,13 @@ import signal
 import sys
 from pathlib import Path
 
+from omega.board.hostname import Hostname
 from rpiomega.errors import NodeError
-from rpiomega.node.steps.hostname import Hostname
-from rpiomega.provision import static_address
-from rpiomega.provision.reboot import reboot
 from rpiomega.remote import reach
 from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Pool, Settings
+from rpiomega.setup import static_address
+from rpiomega.setup.reboot import reboot
 from rpiomega.site import load
 
 SSH_TIMEOUT = 20

@@ -19,7 +19,7 @@ import internet_client
 import pytest
 from lab_cluster import Cluster, poll
 
-from omega.core import arp, layout
+from omega.system import arp, layout
 from rpiomega_lab import engine, household, image, ingress, network, pi, registry
 from rpiomega_lab.cloud import internet
 

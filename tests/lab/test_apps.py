@@ -17,8 +17,8 @@ import commands
 import pytest
 from lab_cluster import Cluster, reboot
 
-from omega.apps import naming
-from omega.core import consul_agent, layout
+from omega.apps.model import naming
+from omega.system import consul_agent, layout
 from rpiomega_lab import engine, household, ingress, registry
 
 pytestmark = pytest.mark.long

@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 from lab_cluster import Cluster, reboot
 
-from omega.apps import naming
-from omega.apps.node.sealed import copies, definition
+from omega.apps.model import naming
+from omega.apps.sealed import copies, definition
 from rpiomega_lab import engine, household, ingress, registry, remote
 
 pytestmark = pytest.mark.long

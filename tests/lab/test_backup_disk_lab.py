@@ -9,9 +9,9 @@ import json
 import pytest
 from lab_cluster import Cluster
 
-from omega.core import layout
-from omega.monitoring import silence
+from omega.health.monitoring import silence
 from omega.repository import backup_disk
+from omega.system import layout
 from rpiomega_lab import remote, usb_disk
 from rpiomega_lab.usb_disk import MOUNT_POINT
 

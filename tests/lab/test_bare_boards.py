@@ -12,16 +12,16 @@ import commands
 import pytest
 import yaml
 
+from omega.agent.call import Call
+from omega.board.locale import Locale
+from omega.board.machineid import read_identity
+from omega.board.sources import ConfigureSources
+from omega.board.sshd import Sshd
+from omega.board.timezone import Timezone
 from rpiomega.errors import NodeError
-from rpiomega.node.steps.call import Call
-from rpiomega.node.steps.locale import Locale
-from rpiomega.node.steps.machineid import read_identity
-from rpiomega.node.steps.sources import ConfigureSources
-from rpiomega.node.steps.sshd import Sshd
-from rpiomega.node.steps.timezone import Timezone
-from rpiomega.provision import prepare
 from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Pool, Settings
+from rpiomega.setup import prepare
 from rpiomega.site import load
 from rpiomega_lab import engine, image, pi, remote
 

@@ -15,8 +15,8 @@ import pytest
 import yaml
 from lab_cluster import Cluster, failed, reboot
 
-from omega.core.polling import until
-from omega.network import address_ranges, wireguard
+from omega.board.network import address_ranges, wireguard
+from omega.system.polling import until
 from rpiomega_lab import demo, everywhere, household, pi
 from rpiomega_lab.cloud import instances, internet
 

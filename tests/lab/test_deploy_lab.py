@@ -3,7 +3,7 @@
 First the life of one stack, then the Git hook of docs/how-to/ci.md, then built images (docs/how-to/build.md). At last
 the master's card burns, and with it the only manager and Consul's only server.
 
-tests/modules/swarm/test_swarm_stack_records.py has a stack's updates, crashes and outdated records.
+tests/modules/stacks/test_swarm_stack_records.py has a stack's updates, crashes and outdated records.
 """
 
 import base64
@@ -18,8 +18,8 @@ from pathlib import Path
 import pytest
 from lab_cluster import Cluster
 
-from omega.core import built_images
-from rpiomega.node.steps.registry import REPOSITORIES
+from omega.apps.images.built_registry import REPOSITORIES
+from omega.apps.model import built_images
 from rpiomega_lab import household
 
 pytestmark = pytest.mark.long

@@ -2,7 +2,7 @@
 
 Each check of `rpiomega verify` fails on a node that lacks what it checks (`verify_breaks.py`), and passes again once
 that is repaired. The state `repo` follows the formula's repository: by command and by schedule.
-tests/modules/formula/test_formula_followed.py has the commits that it refuses.
+tests/modules/board/test_formula_followed.py has the commits that it refuses.
 """
 
 import json

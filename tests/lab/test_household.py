@@ -21,7 +21,7 @@ import yaml
 from lab_cluster import Cluster
 from ntfy import TOPIC, Ntfy
 
-from omega.core import layout, polling
+from omega.system import layout, polling
 from rpiomega_lab import diary, engine, household, ingress, registry
 
 pytestmark = pytest.mark.long

@@ -31,8 +31,8 @@ import yaml
 from lab_cluster import Cluster, InstalledCluster, reboot
 from lived_in import FOLDER, PROJECTS
 
-from omega.apps import naming
-from omega.core import polling
+from omega.apps.model import naming
+from omega.system import polling
 from rpiomega_lab import ingress, state
 from tests import saved_labs
 

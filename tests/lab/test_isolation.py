@@ -16,7 +16,7 @@ import yaml
 from lab_cluster import Cluster
 from port_scan import container, inside, interfaces
 
-from omega.network import address_ranges, wireguard
+from omega.board.network import address_ranges, wireguard
 from rpiomega_lab import demo, ingress, remote
 from rpiomega_lab.cloud import instances
 

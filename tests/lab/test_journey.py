@@ -38,7 +38,7 @@ from lab_cluster import BUCKET, NEWER, OLDER, Cluster, InstalledCluster, run
 from ntfy import TOPIC, Ntfy
 from public_keys import public_key
 
-from omega.core import urls
+from omega.apps.run import urls
 from omega.replication.protocol import Timing
 from rpiomega import site as sites
 from rpiomega.site.ingress import Ingress

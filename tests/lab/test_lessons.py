@@ -13,7 +13,7 @@ import pytest
 import transcript
 from lab_cluster import Cluster
 
-from omega.core import polling
+from omega.system import polling
 from rpiomega_lab import lifecycle, remote, state
 
 pytestmark = pytest.mark.long

@@ -14,17 +14,17 @@ from pathlib import Path
 import pytest
 import yaml
 
-from omega.core import arp
+from omega.system import arp
 from rpiomega import site
-from rpiomega.provision import static_address
 from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Pool, Settings
+from rpiomega.setup import static_address
 from rpiomega_lab import engine, image, ingress, lifecycle, network, pi, state
 
 pytestmark = pytest.mark.long
 NODE = "rpiomega-master"
 ROLLBACK = 40  # seconds; enough for a restart of NetworkManager
-# Follows the source of omega.core.arp. Prints the MAC address of each answer to one request for an address.
+# Follows the source of omega.system.arp. Prints the MAC address of each answer to one request for an address.
 ASK_ARP = """
 import sys
 own_address, address = sys.argv[1:]

@@ -11,8 +11,8 @@ import pytest
 import yaml
 from lab_cluster import Cluster
 
-from omega.core import layout
 from omega.replication.daemon import MOUNT_POOL
+from omega.system import layout
 from rpiomega_lab import remote
 
 pytestmark = pytest.mark.long

@@ -16,10 +16,10 @@ import yaml
 from lab_cluster import Cluster
 from ntfy import TOPIC, Ntfy
 
-from omega.apps.node.runtime import App
+from omega.apps.model.version import AppVersion
 from omega.apps.records import record_store
-from omega.apps.version import AppVersion
-from omega.core import layout
+from omega.apps.run.runtime import App
+from omega.system import layout
 from rpiomega_lab import diary, engine, household, ingress, pi, registry, usb_disk
 
 pytestmark = pytest.mark.long

@@ -12,9 +12,9 @@ import pytest
 from earlier_release import FILMS, LIBRARY, Workstation
 from lab_cluster import Cluster
 
-from omega.apps.naming import APP_LABEL
+from omega.apps.model.naming import APP_LABEL
 from omega.apps.records import record_store
-from omega.core import layout
+from omega.system import layout
 from rpiomega import __version__
 from rpiomega_lab import diary, engine, household, ingress, remote
 from tests import saved_labs

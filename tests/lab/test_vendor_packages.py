@@ -1,7 +1,7 @@
 """Docker from a repository laid out and signed as Docker's own: install, pin, hold, upgrade, change of source.
 
 One virtual Pi after the other, trixie and bookworm; the engine that is replaced carries a swarm, a container, a volume.
-tests/modules/docker/test_docker_install.py has an engine that needs a newer containerd.
+tests/modules/board/test_docker_install.py has an engine that needs a newer containerd.
 """
 
 import json

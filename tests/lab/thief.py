@@ -14,7 +14,7 @@ import yaml
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature
 
-from omega.b2.client import B2Error
+from omega.repository.b2.client import B2Error
 from rpiomega.backup.account import Account
 from rpiomega_lab import b2_container, remote
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 
 from public_keys import public_key
 
-from omega.apps.naming import SUPERVISOR_IMAGE
+from omega.apps.model.naming import SUPERVISOR_IMAGE
 
 FIRST, SECOND, LAST = 0, 1, -1
 KEPT = "/root/rpiomega-red"

@@ -6,15 +6,15 @@ import subprocess
 import sys
 from pathlib import Path
 
-from omega.core import arp
-from omega.core.polling import until
+from omega.system import arp
+from omega.system.polling import until
 
 UTILS = Path(__file__).resolve().parents[2] / "_utils"
 TIMEOUT = 60  # seconds; an idle machine needs less than one
 # The loop is a stand-in for systemd's path unit.
 DAEMON = """
 import sys, time
-from omega.apps.node.address import claims, daemon
+from omega.apps.address import claims; from omega.apps.address import daemon
 claims.SETTINGS = sys.argv[1]
 daemon.INTERVAL = 0.05
 daemon.PROBE_TIME = 0.09

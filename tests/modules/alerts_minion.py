@@ -8,7 +8,7 @@ import sys
 import formula_minion
 import salt.loader
 
-from omega.site import nodes as site_nodes
+from omega.board.site import nodes as site_nodes
 
 NODES = {
     "pi1": {"address": "10.0.0.1", "roles": ["master", "manager"]},

@@ -12,9 +12,9 @@ import sys
 import types
 from dataclasses import asdict
 
-from omega.apps import naming
+from omega.apps.model import naming
+from omega.apps.model.trees import Tree
 from omega.apps.records.placement_history import AppBackup
-from omega.apps.trees import Tree
 
 BACKUP = "/var/lib/backup"  # a copy of an app's folder on pi1 stands in for its backup
 
@@ -48,7 +48,7 @@ def main():
     compiler = types.SimpleNamespace(compile_pillar=lambda: job["pillar"])
     sys.modules["salt.exceptions"] = exceptions
     sys.modules["salt.pillar"] = types.SimpleNamespace(get_pillar=lambda *args, **kwargs: compiler)
-    sys.modules["omega.upgrade.minions"] = types.SimpleNamespace(UpgradeMinions=Minions)
+    sys.modules["omega.master.upgrade.minions"] = types.SimpleNamespace(UpgradeMinions=Minions)
     context = {"retcode": 0}
     # As on a real minion, this pillar is older than the edit that has enabled the backups.
     old_pillar = {"rpiomega": {**job["pillar"]["rpiomega"], "backup": {}}}

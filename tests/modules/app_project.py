@@ -6,7 +6,7 @@ import json
 import docker.errors
 import yaml
 
-from omega.apps import naming
+from omega.apps.model import naming
 
 # VERSION comes from the Compose file, RELEASE from the image. Either may be "broken"; a version also "slow".
 SCRIPT = """

@@ -23,8 +23,8 @@ from app_stand_ins import Backups, Salt
 from click.testing import CliRunner
 from tiny_registry import Registry
 
-from omega.apps import naming
-from omega.core.polling import until
+from omega.apps.model import naming
+from omega.system.polling import until
 from rpiomega.commands import cli
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -102,7 +102,7 @@ class Host:
 
     def finish_releases(self):
         """A stand-in for systemd, which starts rpiomega-releases.service."""
-        self.run(f"python3 -I {PROGRAMS}/omega/run.py omega.apps.node.recovery")
+        self.run(f"python3 -I {PROGRAMS}/omega/run.py omega.apps.run.recovery")
 
     def containers(self, label, stopped_too=False):
         return self.docker.containers(all=stopped_too, filters={"label": label})

@@ -4,16 +4,16 @@ import contextlib
 import time
 from dataclasses import asdict, dataclass
 
-from omega.apps import naming
-from omega.apps.node import runtime
+from omega.apps.model import naming
+from omega.apps.model.trees import Tree
+from omega.apps.model.version import AppVersion
 from omega.apps.records import record_store, supervisor_service
 from omega.apps.records.placement_history import AppBackup, newest_backup
-from omega.apps.trees import Tree
-from omega.apps.version import AppVersion
-from omega.core import layout
-from omega.core.dockerd import STACK_NAME
+from omega.apps.run import runtime
+from omega.cluster.swarm.api import Engine
 from omega.plans import copier
-from omega.swarm.api import Engine
+from omega.system import layout
+from omega.system.dockerd import STACK_NAME
 from rpiomega.backup import runs
 from rpiomega.errors import CallError, NodeError
 from rpiomega.remote.node import Node

@@ -8,8 +8,8 @@ import backup_master
 import restic_program
 
 from omega.backup import run, settings
+from omega.backup.restore import drill
 from omega.repository import restic
-from omega.restore import drill
 from rpiomega_lab.b2 import server
 
 PASSWORD = "a password of the tests"

@@ -12,9 +12,10 @@ import boto3
 import botocore.config
 from botocore.exceptions import ClientError
 
+from omega.backup import backup_kit
+from omega.board import mark
 from rpiomega.backup.account import Account
 from rpiomega.backup.init import BackupSetup
-from rpiomega.node import backup_kit, mark
 from rpiomega.remote import agent
 from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Remote
@@ -23,7 +24,7 @@ from rpiomega.site import load
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 SAVE = """
 import json, os, sys
-from omega.backup import groups, save, settings
+from omega.backup import groups; from omega.backup import save; from omega.backup import settings
 from omega.repository import restic
 from omega.backup.progress import Progress
 given = json.loads(sys.argv[1])

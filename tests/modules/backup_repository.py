@@ -10,7 +10,7 @@ import restic_program
 import restic_repository
 import tiny_image
 
-from omega.docker import engine as docker_engine
+from omega.board.docker import engine as docker_engine
 from omega.repository import restic
 from omega.repository.errors import RestoreError
 

@@ -8,12 +8,12 @@ import sys
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "_utils"))
 from omega.backup import quiesce
+from omega.backup.restore import fetch, swap
+from omega.backup.restore import volume as restore_volume
+from omega.backup.restore.common import RestoreOptions
 from omega.backup.settings import BackupDirs
-from omega.docker import engine
+from omega.board.docker import engine
 from omega.repository import restic
-from omega.restore import fetch, swap
-from omega.restore import volume as restore_volume
-from omega.restore.common import RestoreOptions
 
 
 def die(*_arguments, **_keywords):

@@ -7,7 +7,7 @@ import pytest
 from app_project import Project
 from consul_server import ConsulServer
 
-from omega.consul.client import Client
+from omega.cluster.consul.client import Client
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 

@@ -27,9 +27,9 @@ import uuid
 import claims
 import tiny_image
 
-from omega.consul import client as consul_client
-from omega.consul import servers as consul_servers
-from omega.core import polling
+from omega.cluster.consul import client as consul_client
+from omega.cluster.consul import servers as consul_servers
+from omega.system import polling
 
 BOOTSTRAP = pathlib.Path(__file__).resolve().parents[2] / "bootstrap"
 READY_TIMEOUT = 60

@@ -21,13 +21,13 @@ from concurrent.futures import ThreadPoolExecutor
 import consul_server
 from dockerds import Keeper, _die_with_parent, _free_subnet, _run
 
-from omega.consul import agent as consul_agent
-from omega.consul import client as consul_client
-from omega.consul import restart as consul_restart
-from omega.consul import tokens as consul_tokens
-from omega.core import files as core_files
-from omega.core import polling
-from omega.secrets import store as secrets_store
+from omega.cluster.consul import agent as consul_agent
+from omega.cluster.consul import client as consul_client
+from omega.cluster.consul import restart as consul_restart
+from omega.cluster.consul import tokens as consul_tokens
+from omega.cluster.secrets import store as secrets_store
+from omega.system import files as core_files
+from omega.system import polling
 
 OPEN = "echo ready && exec sleep infinity"
 IMAGE = "consul:" + ".".join(map(str, consul_server.version()[:3]))

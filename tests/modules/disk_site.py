@@ -17,13 +17,13 @@ import pytest
 import restic_program
 import restic_repository
 
+from omega.agent.board import Board
 from omega.backup import config_files, run, settings
-from omega.core.polling import until
+from omega.backup.backup_secrets import RecoveryPhrase
+from omega.cluster.secrets.store import Store
 from omega.repository import backup_disk, backup_targets, restic
-from omega.secrets.store import Store
+from omega.system.polling import until
 from rpiomega.backup import phrase
-from rpiomega.node.board import Board
-from rpiomega.node.steps.backup_secrets import RecoveryPhrase
 
 SETTINGS = {"keep": {"daily": 1, "weekly": 0, "monthly": 6}, "hidden_days": 30}
 

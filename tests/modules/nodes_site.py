@@ -8,11 +8,11 @@ from dockerds import Dockerds
 from swarm_catalog import Catalog
 from swarm_site import Site, until
 
-from omega.consul import client as consul_client
-from omega.swarm import tokens
-from omega.swarm.api import Engine
-from omega.swarm.nodes import run as nodes_run
-from omega.swarm.record import NODES, SwarmStore
+from omega.cluster.consul import client as consul_client
+from omega.cluster.swarm import tokens
+from omega.cluster.swarm.api import Engine
+from omega.cluster.swarm.nodes import run as nodes_run
+from omega.cluster.swarm.record import NODES, SwarmStore
 
 ROLES = {"pi1": "manager", "pi2": "manager", "pi3": "manager", "pi4": "worker"}
 MANAGERS = ["pi1", "pi2", "pi3"]

@@ -6,17 +6,17 @@ import pathlib
 import socket
 import sys
 
-from omega.apps.node import lease
+from omega.apps.run import lease
 from omega.replication import fence
 
 
 def run_daemon(folder):
     import fake_app
 
-    from omega.apps.node import replicas
-    from omega.apps.node.runtime import App
-    from omega.core import consul_agent, events, layout
+    from omega.apps.run import replicas
+    from omega.apps.run.runtime import App
     from omega.replication import daemon, host, records
+    from omega.system import consul_agent, events, layout
 
     settings = json.loads((folder / "settings.json").read_text())
     node = settings["node"]

@@ -21,13 +21,13 @@ import claims
 import fake_app
 from fake_app import APP
 
-from omega.apps import naming
-from omega.apps.node import replicas
-from omega.apps.node.replicas import ReplicaState, ReplicationError
-from omega.core import files, layout
-from omega.core.polling import until
+from omega.apps.model import naming
+from omega.apps.run import replicas
+from omega.apps.run.replicas import ReplicaState, ReplicationError
+from omega.cluster.secrets import pki
 from omega.replication import daemon, fence
-from omega.secrets import pki
+from omega.system import files, layout
+from omega.system.polling import until
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 ADDRESSES = {"a": "127.0.0.11", "b": "127.0.0.12", "c": "127.0.0.13"}

@@ -6,13 +6,13 @@ import time
 
 import docker
 
-from omega.apps.node.runtime import App
-from omega.apps.node.sealed import copies, expiry
+from omega.apps.run.runtime import App
+from omega.apps.sealed import copies, expiry
 from omega.backup import history, run
+from omega.backup.restore import app_copy, app_data
+from omega.backup.restore.drill import Drill
 from omega.backup.settings import BackupDirs, BackupSettings
 from omega.repository import restic
-from omega.restore import app_copy, app_data
-from omega.restore.drill import Drill
 
 REPOSITORY = restic.Repository("/mnt/repository", "/mnt/password", cache="/mnt/cache")
 

@@ -17,11 +17,11 @@ from swarm_catalog import Catalog
 from swarm_minion import Minion
 from swarm_site import Site, until
 
-from omega.consul import client as consul_client
-from omega.services import view
-from omega.swarm import maintenance
-from omega.swarm.api import Engine
-from omega.swarm.record import SwarmStore
+from omega.cluster.consul import client as consul_client
+from omega.cluster.services import view
+from omega.cluster.swarm import maintenance
+from omega.cluster.swarm.api import Engine
+from omega.cluster.swarm.record import SwarmStore
 
 NODES = ["pi1", "pi2", "pi3"]
 IMAGE = "127.0.0.1:1/tiny:1"  # of a registry that refuses at once

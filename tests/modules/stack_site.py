@@ -13,7 +13,7 @@ from swarm_catalog import Catalog
 from swarm_minion import Minion
 from swarm_site import Site
 
-from omega.swarm.api import Engine
+from omega.cluster.swarm.api import Engine
 
 COMMANDS = sorted({os.path.realpath(path) for path in ("/usr/bin/docker", shutil.which("docker") or "") if path})
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 
-from omega.consul import client as consul_client
+from omega.cluster.consul import client as consul_client
 
 LOOK = 0.2  # seconds; in between a node that Consul's leader has dropped is missing
 

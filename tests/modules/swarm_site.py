@@ -16,14 +16,14 @@ import yaml
 from consul_server import ConsulServer
 from dockerds import Daemon, Dockerds
 
-from omega.consul import client as consul_client
-from omega.consul import policies
-from omega.core import polling
-from omega.swarm.api import Engine
-from omega.swarm.member import loop
-from omega.swarm.member import run as member_run
-from omega.swarm.nodes import labels
-from omega.swarm.record import PREFIX, SwarmStore
+from omega.cluster.consul import client as consul_client
+from omega.cluster.consul import policies
+from omega.cluster.swarm.api import Engine
+from omega.cluster.swarm.member import loop
+from omega.cluster.swarm.member import run as member_run
+from omega.cluster.swarm.nodes import labels
+from omega.cluster.swarm.record import PREFIX, SwarmStore
+from omega.system import polling
 
 ROOT = Path(__file__).resolve().parents[2]
 # Consul rejects it, so every test shows that our states never use the setting `consul.token`.

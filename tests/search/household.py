@@ -17,9 +17,9 @@ from pathlib import Path
 from typing import NamedTuple
 from unittest import mock
 
-from omega.apps.node.checkpoints import store
-from omega.apps.node.importing import answers
-from omega.core import layout
+from omega.apps.data import store
+from omega.apps.migrate import answers
+from omega.system import layout
 from tests.search import home, owner, power
 from tests.search.home import APPS, DAY, HOST_PATHS, MASTER, NODES, STORAGE, WORKER, File, Image
 from tests.search.machines import Machine

@@ -2,11 +2,11 @@
 
 from dataclasses import replace
 
-from omega.apps.node import journal
-from omega.apps.node.checkpoints import model, scope, store
-from omega.core import files, mounts
+from omega.apps.data import model, scope, store
+from omega.apps.run import journal
 from omega.plans import gate, restore
-from rpiomega.actions.deploy import deployed_files
+from omega.system import files, mounts
+from rpiomega.apps.deploy import deployed_files
 from tests.search.home import within
 
 

@@ -9,7 +9,7 @@ import itertools
 import os
 from pathlib import Path
 
-from omega.apps.node.importing.answers import PortAnswer
+from omega.apps.migrate.answers import PortAnswer
 from tests.search import owner, power
 from tests.search.home import HOST_PATHS
 from tests.search.machines import Machine

@@ -12,12 +12,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from omega.apps import naming
-from omega.apps.node import control, inspection
-from omega.apps.node.importing import survey
+from omega.apps.migrate import survey
+from omega.apps.model import naming
 from omega.apps.records.record_store import AppRecord
-from omega.core import files, service_data
-from omega.core.errors import Failure
+from omega.apps.run import control, inspection
+from omega.cluster.services.service_states import Service
+from omega.health.facts.cluster import ClusterStatus
 from omega.plans import backups, kept, move, restore
 from omega.plans.cluster import Cluster, SiteFacts
 from omega.plans.facts import read_app_record
@@ -25,26 +25,26 @@ from omega.plans.remove import plan_removal
 from omega.plans.rollback import RollbackRequest, gather_rollback, plan_rollback, read_versions
 from omega.plans.transport import User
 from omega.plans.update import UpdateOptions, gather_app, plan_update
-from rpiomega.actions import export, rebuild
-from rpiomega.actions.app_files import DeployedApp
-from rpiomega.actions.build import Builds
-from rpiomega.actions.deploy import deployed_files, lifecycle, listing, records, run, stored_sources
-from rpiomega.actions.deploy.app import AppDeployment, DeployRequest
-from rpiomega.actions.deploy.consent import PermissionRequest
-from rpiomega.actions.importing import comparison, fetch
-from rpiomega.actions.importing import run as importing
-from rpiomega.actions.importing.candidate import OldHost
-from rpiomega.actions.importing.examine import ImportRequest
-from rpiomega.actions.importing.proxy import ProxyImport
-from rpiomega.apps import permissions, sources
-from rpiomega.apps.app import convert
-from rpiomega.apps.compose import Project
-from rpiomega.apps.names import NamePlan
+from omega.system import files, service_data
+from omega.system.errors import Failure
+from rpiomega.apps import lifecycle, records
+from rpiomega.apps.app_files import DeployedApp
+from rpiomega.apps.deploy import deployed_files, listing, run, stored_sources
+from rpiomega.apps.deploy.app import AppDeployment, DeployRequest
+from rpiomega.apps.deploy.build import Builds
+from rpiomega.apps.deploy.consent import PermissionRequest
+from rpiomega.apps.project import permissions, sources
+from rpiomega.apps.project.app import convert
+from rpiomega.apps.project.compose import Project
+from rpiomega.apps.project.names import NamePlan
 from rpiomega.health.status import services
 from rpiomega.health.status.view import ClusterView, NodeEntry
-from rpiomega.node.steps.cluster import ClusterStatus
-from rpiomega.node.steps.services import Service
+from rpiomega.migrate import comparison, export, fetch, importing
+from rpiomega.migrate.candidate import OldHost
+from rpiomega.migrate.examine import ImportRequest
+from rpiomega.migrate.proxy import ProxyImport
 from rpiomega.remote.phases import run_phases
+from rpiomega.repair import rebuild
 from rpiomega.site.schema import Site
 from tests.search import power
 from tests.search.home import APPS, MASTER, NODES, SOCKET, folder_of

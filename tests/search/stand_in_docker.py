@@ -6,10 +6,10 @@ from dataclasses import dataclass, field
 from types import SimpleNamespace
 from urllib.parse import parse_qs, unquote
 
-from omega.apps import naming
+from omega.apps.model import naming
 from omega.apps.records import supervisor_service
-from omega.core import layout
-from omega.core.local_api import Response
+from omega.system import layout
+from omega.system.local_api import Response
 from tests.search import power
 
 LONG_AGO = "2020-01-01T00:00:00Z"

@@ -6,11 +6,12 @@ import importlib.util
 import os
 from unittest import mock
 
-from omega.apps.node.transfer import rsync
+from omega.agent import rpc
+from omega.apps.migrate import rsync
 from omega.apps.records import in_progress, record_store
-from omega.core import execution, job, layout, rpc
-from omega.core.errors import Cancelled, Failure, NodeError, Refused
 from omega.plans.transport import Transport
+from omega.system import execution, job, layout
+from omega.system.errors import Cancelled, Failure, NodeError, Refused
 from rpiomega.errors import CallError
 from tests.search import power, stand_in_copies
 from tests.search.home import MASTER
@@ -108,7 +109,7 @@ class WorldTransport(Transport):
         return job.Caller(report, sleep)
 
     def _deploy_stack(self, commit, name, record, test, wait):
-        """As `omega.swarm.stack.deployed.Transaction`: deploy, wait, commit; or else return to the master's record."""
+        """As `omega.stacks.deployed.Transaction`: deploy, wait, commit; or else return to the master's record."""
         world = self._world
         existed = name in world.swarm.supervisors
         power.step(f"deploy the supervisor of {name}")

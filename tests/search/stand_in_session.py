@@ -7,13 +7,13 @@ from dataclasses import replace
 from types import SimpleNamespace
 from unittest import mock
 
-from omega.apps.node.transfer import directory, rsync
+from omega.agent.board import Board
+from omega.apps.migrate import directory, rsync
+from omega.apps.migrate.export_folder import ExportFolder
 from omega.apps.records import record_store
-from omega.core import files, layout
-from omega.core.errors import NodeError
-from rpiomega.actions.rebuild import Rebuild
-from rpiomega.node.board import Board
-from rpiomega.node.export_folder import ExportFolder
+from omega.system import files, layout
+from omega.system.errors import NodeError
+from rpiomega.repair.rebuild import Rebuild
 from tests.search import power, stand_in_copies
 from tests.search.home import MASTER, within
 
@@ -82,7 +82,7 @@ def _install_unless_present(version):
 
 
 class ExportWriter:
-    """Replaces `rpiomega.remote.export_transfer.Writer`, with the real folder on the workstation."""
+    """Replaces `rpiomega.migrate.export_transfer.Writer`, with the real folder on the workstation."""
 
     def __init__(self, transport, folder):
         self._transport = transport

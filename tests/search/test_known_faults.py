@@ -10,10 +10,10 @@ from unittest import mock
 
 import pytest
 
-from omega.apps.node.importing import answers, originals
+from omega.apps.migrate import answers, originals
 from omega.apps.records import record_store
-from omega.core import files, layout
-from omega.core.errors import Failure
+from omega.system import files, layout
+from omega.system.errors import Failure
 from tests.search import owner
 from tests.search.home import MASTER, STORAGE, WORKER, volume_of
 from tests.search.household import Cut, household
@@ -375,7 +375,7 @@ def test_another_project_does_not_start_on_the_data_of_a_removed_app_unasked(hom
 def test_another_project_does_not_start_on_the_data_of_a_failed_first_deployment_unasked(home, is_damaged):
     home.projects["films"] = Compose()
     home.publish("films")
-    with mock.patch("omega.apps.node.runtime.App._up", side_effect=Failure("invalid volume specification")):
+    with mock.patch("omega.apps.run.runtime.App._up", side_effect=Failure("invalid volume specification")):
         assert home.run(f"deploy films --node {MASTER}").error
     if is_damaged:
         with home.world.nodes[MASTER].entered():

@@ -23,15 +23,15 @@ import pytest
 import restic_program
 import restic_repository
 
-from omega.apps import shadow_upload
-from omega.apps.node import journal, preflight, readiness, recovery, requirements, start_failure, supervisor
-from omega.apps.node.runtime import App
-from omega.core import files, job, layout, local_api, mount_health, mounts, process, urls
-from omega.core.errors import Failure
-from omega.docker import engine
+from omega.apps.data import shadow_upload
+from omega.apps.run import journal, preflight, readiness, recovery, requirements, start_failure, supervisor, urls
+from omega.apps.run.runtime import App
+from omega.board.docker import engine
 from omega.repository import restic
 from omega.repository.errors import ResticError
 from omega.repository.generations import GenerationRecord, NodeGenerations
+from omega.system import files, job, layout, local_api, mount_health, mounts, process
+from omega.system.errors import Failure
 from tests.search import machines, power, stand_in_copies
 from tests.search.home import APPS, MASTER, NODES, SOCKET, STORAGE, folder_of
 from tests.search.machines import Machine
@@ -88,13 +88,13 @@ class World:
                 patch.setattr(time, name, _on_machines(function, getattr(time, name)))
             # Docker, and the network.
             patch.setattr(local_api, "request", self._request)
-            patch.setattr("rpiomega.node.api.docker", lambda _, path: (self.engine.request("GET", path).data, ""))
+            patch.setattr("omega.agent.api.docker", lambda _, path: (self.engine.request("GET", path).data, ""))
             patch.setattr(engine, "connect", lambda *_, **__: self.engine.client())
             patch.setattr(readiness, "_accepts", lambda *_: True)
             patch.setattr(urls, "request", lambda *_: urls.Answer(True))
             patch.setattr(preflight, "SUPERVISOR_SCRIPT", "/")
             patch.setattr(preflight, "COMPOSE_PLUGINS", ["/"])
-            patch.setattr("rpiomega.apps.compose.converted_problems", lambda text: [])
+            patch.setattr("rpiomega.apps.project.compose.converted_problems", lambda text: [])
             # Programs.
             patch.setattr(App, "run", lambda app, command, description: self._run(command))
             patch.setattr(process, "run", lambda command, *_, **__: process.Result(*self._run(command)))
@@ -102,12 +102,12 @@ class World:
             patch.setattr(restic, "require_recent", lambda program: None)
             if self.is_real:  # the stand-in cannot take a placeholder's content from a parent snapshot
                 patch.setattr(shadow_upload, "SMALL_COUNT", SMALL_COUNT)
-            patch.setattr("omega.apps.node.transfer.rsync.PACKAGES", {})
+            patch.setattr("omega.apps.migrate.rsync.PACKAGES", {})
             # A machine is one thread, and its tmpfs are disks.
             patch.setattr(mounts, "MOUNTINFO", "/proc/thread-self/mountinfo")
             patch.setattr(mounts, "_parse", _parse_mount)
             patch.setattr(mount_health, "call_with_timeout", lambda key, function, timeout: function())
-            for module in ("plans.copier", "plans.importing", "apps.node.importing.originals"):
+            for module in ("plans.copier", "plans.importing", "apps.migrate.originals"):
                 patch.setattr(f"omega.{module}.ThreadPoolExecutor", lambda *_: _SameThread())
             patch.setattr(signal, "setitimer", lambda *_: None)  # no command runs beside a first backup
             patch.setattr(journal, "RESERVE", 1 << 18)

@@ -37,8 +37,8 @@ def no_own_site(monkeypatch, tmp_path_factory):
 @pytest.fixture(autouse=True)
 def no_login_by_init(monkeypatch):
     """`rpiomega init` would log in to the addresses that a test has made up."""
-    monkeypatch.setattr("rpiomega.provision.workload.run_script", lambda *_: None)
-    monkeypatch.setattr("rpiomega.actions.backup_disk.run_script", lambda *_: None)
+    monkeypatch.setattr("rpiomega.setup.workload.run_script", lambda *_: None)
+    monkeypatch.setattr("rpiomega.setup.backup_disk.run_script", lambda *_: None)
 
 
 @dataclass

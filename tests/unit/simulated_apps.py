@@ -11,28 +11,28 @@ import copy
 import functools
 from dataclasses import asdict, dataclass, field
 
-from omega.apps import naming
-from omega.apps.node import journal
-from omega.apps.node.checkpoints.model import ASIDE, COPY, INCOMING, RESTORE, UPDATE, Checkpoint, Proposal
-from omega.apps.node.images.images import ImageFacts, Resolution
-from omega.apps.node.kept import KeptData
-from omega.apps.node.placement import NodeDetails, Placement, SwarmListing
-from omega.apps.node.preflight import NodeReport
-from omega.apps.node.release import Activation
-from omega.apps.node.replicas import Replicas
-from omega.apps.node.transfer.directory import DirectoryState
-from omega.apps.node.transfer.tree import Changes, Checksum
+from omega.apps.data.kept import KeptData
+from omega.apps.data.model import ASIDE, COPY, INCOMING, RESTORE, UPDATE, Checkpoint, Proposal
+from omega.apps.images.images import ImageFacts, Resolution
+from omega.apps.migrate.directory import DirectoryState
+from omega.apps.migrate.tree import Changes, Checksum
+from omega.apps.model import naming
+from omega.apps.model.state import RUNNING, STOPPED, AppState, ServiceState
+from omega.apps.model.trees import Tree
+from omega.apps.model.version import AppVersion, Forward
 from omega.apps.records import history
 from omega.apps.records.placement_history import AppBackup, newest_backup
 from omega.apps.records.record_store import AppRecord, AppRoutes
-from omega.apps.state import RUNNING, STOPPED, AppState, ServiceState
-from omega.apps.trees import Tree
-from omega.apps.version import AppVersion, Forward
-from omega.core import service_data
-from omega.core.errors import Failure
-from omega.core.urls import Answer
+from omega.apps.run import journal
+from omega.apps.run.placement import NodeDetails, Placement, SwarmListing
+from omega.apps.run.preflight import NodeReport
+from omega.apps.run.release import Activation
+from omega.apps.run.replicas import Replicas
+from omega.apps.run.urls import Answer
 from omega.plans.cluster import Cluster, SiteFacts
 from omega.plans.transport import User
+from omega.system import service_data
+from omega.system.errors import Failure
 
 APP = "shop"
 FOLDER = naming.folder_of(APP)

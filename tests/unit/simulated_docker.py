@@ -4,13 +4,13 @@ import shutil
 from pathlib import Path
 from types import SimpleNamespace
 
-from omega.apps import naming
-from omega.apps.node import journal, lease, local_names, logs, preflight, readiness, replicas, runtime
-from omega.apps.node.images import durable_pull, registry
-from omega.apps.node.runtime import App, AppError
-from omega.apps.ownership import OWN
-from omega.apps.version import AppVersion, keep_in_folder
-from omega.core import events, files, layout, mounts, service_data
+from omega.apps.images import durable_pull, registry
+from omega.apps.model import naming
+from omega.apps.model.ownership import OWN
+from omega.apps.model.version import AppVersion, keep_in_folder
+from omega.apps.run import journal, lease, local_names, logs, preflight, readiness, replicas, runtime
+from omega.apps.run.runtime import App, AppError
+from omega.system import events, files, layout, mounts, service_data
 
 LONG_AGO = "2020-01-01T00:00:00Z"
 # The images that misbehave: {image: the status of its container}.
@@ -85,7 +85,7 @@ class SimulatedNode:
         monkeypatch.setattr(layout, "BACKUP_FOLDER", str(root / "backup-folder"))
         monkeypatch.setattr(layout, "BACKUP_SETTINGS", str(root / "backup.json"))
         monkeypatch.setattr("os.sync", lambda: None)
-        monkeypatch.setattr("omega.apps.node.transfer.tree._LIBC", SimpleNamespace(syncfs=lambda descriptor: 0))
+        monkeypatch.setattr("omega.apps.migrate.tree._LIBC", SimpleNamespace(syncfs=lambda descriptor: 0))
         monkeypatch.setattr(durable_pull, "_sync", lambda: None)
         monkeypatch.setattr("os.fsync", lambda descriptor: None)
         monkeypatch.setattr(runtime.local_api, "request", self._request)

@@ -18,13 +18,13 @@ from urllib.parse import parse_qs, urlsplit
 import fake_app
 from fake_app import APP
 
-from omega.apps.node import lease, node_health, replicas
-from omega.apps.node.replicas import ReplicationError
-from omega.apps.node.runtime import STATE_FILE, App
-from omega.core import events, files, layout, local_api, polling
-from omega.core.errors import Failure
+from omega.apps.run import lease, node_health, replicas
+from omega.apps.run.replicas import ReplicationError
+from omega.apps.run.runtime import STATE_FILE, App
 from omega.replication import daemon, fence, host, member, pool, records, replica, space, standby
 from omega.replication.protocol import Timing
+from omega.system import events, files, layout, local_api, polling
+from omega.system.errors import Failure
 
 TIMING = Timing()
 FILE_SIZE = 15_000_000  # the bytes that each file counts for, in a pool of 1 GB

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from omega.site import check
+from omega.board.site import check
 from rpiomega.site import SiteError, load
 
 SCHEMA = json.loads((Path(__file__).resolve().parents[2] / "_pillar/site_schema.json").read_text())

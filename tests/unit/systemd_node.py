@@ -18,7 +18,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from rpiomega.node.backup import UNITS
+from omega.backup.status import UNITS
 
 # systemd moves all processes of the cgroup it starts in to one below it, so that must be one of its own. It does not
 # start where that cannot be had: a process of another PID namespace is a 0 in cgroup.procs (cgroups(7)).

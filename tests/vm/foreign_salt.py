@@ -11,7 +11,7 @@ import sys
 import tarfile
 import zipfile
 
-from omega.core import files
+from omega.system import files
 
 SHARED_OBJECT = re.compile(r"\.so(\.\d+)*$")
 WHEEL_METADATA = re.compile(r"(.*/python(3\.\d+)/site-packages)/([^/-]+)-([^/-]+)\.dist-info/WHEEL")

@@ -10,9 +10,9 @@ import time
 
 import pytest
 
-from omega.apps.node import replicas
-from omega.core import layout
+from omega.apps.run import replicas
 from omega.replication.protocol import Timing
+from omega.system import layout
 from rpiomega_lab import diary, engine, lifecycle, pi, state
 from rpiomega_lab.consul import binary
 from rpiomega_lab.diary import APP

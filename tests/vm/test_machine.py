@@ -19,8 +19,8 @@ from pathlib import Path
 import pytest
 import yaml
 
-from omega.core import layout
-from rpiomega.provision import salt_builds
+from omega.system import layout
+from rpiomega.setup import salt_builds
 from rpiomega_lab import engine, household, lifecycle, machine, pi, state
 from tests.lab.lab_cluster import Cluster
 from tests.vm import foreign_salt

@@ -1,0 +1,1 @@
+"""Saves a node's data, on a schedule, to its repositories."""

@@ -8,17 +8,17 @@ import time
 from collections.abc import Collection
 from typing import Any
 
-from omega.apps import naming
+from omega.apps.model import naming
+from omega.apps.model.version import AppVersion
 from omega.apps.records import placement_history, record_store
 from omega.apps.records.placement_history import MANAGERS, AppBackup, Assignment
-from omega.apps.version import AppVersion
 from omega.backup import history, repositories
-from omega.core import job, layout
-from omega.core.errors import BadInput
 from omega.repository import catalog, restic
 from omega.repository.errors import ResticError
 from omega.repository.generations import GenerationRecord
 from omega.repository.restic import Repository
+from omega.system import job, layout
+from omega.system.errors import BadInput
 
 CLOCK_SKEW = 60  # seconds; a snapshot further in the future would hide all later backups
 

@@ -14,12 +14,13 @@ import os
 from collections.abc import Mapping
 from typing import Any
 
+from omega.apps.model import built_images
 from omega.backup.history import EARLIER
 from omega.backup.settings import BackupSettings
-from omega.core import built_images, files
-from omega.core.errors import Failure
+from omega.board.site import nodes as site_nodes
 from omega.repository.backup_targets import DISK
-from omega.site import nodes as site_nodes
+from omega.system import files
+from omega.system.errors import Failure
 
 MAINTENANCE = "maintenance"
 
@@ -106,7 +107,7 @@ def apply(folder: str, desired: Mapping[str, str], changes: Mapping[str, str]) -
 
 
 def _target_files(prefix: str, secrets: Mapping[str, Any]) -> dict[str, str]:
-    """Return the files of one target. `secrets`: see `omega.secrets.backup.read`."""
+    """Return the files of one target. `secrets`: see `omega.cluster.secrets.backup.read`."""
     folders = {"": secrets, f"{MAINTENANCE}/": secrets.get("maintenance") or {}}
     for generation, access in (secrets.get("earlier") or {}).items():
         folders[f"{EARLIER}/{generation}/"] = access

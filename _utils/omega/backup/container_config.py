@@ -1,4 +1,4 @@
-"""Records a container's configuration with its dump, so that `omega.restore.standalone` can run a copy of it.
+"""Records a container's configuration with its dump, so that `omega.backup.restore.standalone` can run a copy of it.
 
 The record includes the container's environment and secrets, so it must be stored only in the encrypted snapshot.
 """
@@ -12,8 +12,8 @@ import stat
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
-from omega.core import files, mounts, service_data
-from omega.docker.engine import api_errors
+from omega.board.docker.engine import api_errors
+from omega.system import files, mounts, service_data
 
 if TYPE_CHECKING:
     from docker import DockerClient

@@ -10,11 +10,11 @@ from __future__ import annotations
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
-from omega.core import files, formats, limits
 from omega.repository import catalog, restic
 from omega.repository.errors import ResticError
 from omega.repository.restic import Repository
 from omega.repository.snapshots import is_transferred, validated
+from omega.system import files, formats, limits
 
 
 @dataclass(frozen=True)

@@ -10,9 +10,9 @@ import re
 import time
 from typing import IO, TYPE_CHECKING, Any
 
-from omega.core.files import private
-from omega.docker.engine import api_errors
+from omega.board.docker.engine import api_errors
 from omega.repository.errors import ResticError
+from omega.system.files import private
 
 if TYPE_CHECKING:
     from docker import DockerClient
@@ -77,7 +77,7 @@ def write(
     :param command: value of the label rpiomega.backup.dump
     :param timeout: seconds for the entire dump
     :raises ResticError: dump_failed: non-zero exit code, empty or truncated output, or timeout; no_space
-    :raises omega.docker.engine.EngineError: the container no longer exists, or Docker does not respond
+    :raises omega.board.docker.engine.EngineError: the container no longer exists, or Docker does not respond
     """
     os.makedirs(os.path.dirname(path), mode=0o700, exist_ok=True)
     try:

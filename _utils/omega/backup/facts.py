@@ -8,19 +8,19 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any
 
-from omega.apps import naming
-from omega.apps.mounts import real_path
-from omega.apps.node import replicas, runtime
-from omega.apps.node.checkpoints.libraries import has_database
-from omega.apps.ownership import LIBRARY, OWN, Claim, all_claims
-from omega.apps.trees import Tree
-from omega.apps.version import AppVersion
-from omega.core import dockerd, layout, read_only_backups, service_data
-from omega.core.errors import Failure
-from omega.core.mounts import fstab as read_fstab
-from omega.core.mounts import known as mounted
-from omega.core.mounts import mount_point
-from omega.docker import engine
+from omega.apps.data.libraries import has_database
+from omega.apps.model import naming, read_only_backups
+from omega.apps.model.mounts import real_path
+from omega.apps.model.ownership import LIBRARY, OWN, Claim, all_claims
+from omega.apps.model.trees import Tree
+from omega.apps.model.version import AppVersion
+from omega.apps.run import replicas, runtime
+from omega.board.docker import engine
+from omega.system import dockerd, layout, service_data
+from omega.system.errors import Failure
+from omega.system.mounts import fstab as read_fstab
+from omega.system.mounts import known as mounted
+from omega.system.mounts import mount_point
 
 if TYPE_CHECKING:
     from docker import DockerClient
@@ -126,7 +126,7 @@ def gather(
     :param paths: files and directories to back up in addition to volumes
     :param engine_problem: why Docker is not available on a node that should have it
     :param binds: paths to treat as bind mounts even if no container currently uses them
-    :raises omega.docker.engine.EngineError: a Docker request failed
+    :raises omega.board.docker.engine.EngineError: a Docker request failed
     """
     volumes: tuple[Volume, ...] = ()
     containers: tuple[Container, ...] = ()

@@ -17,19 +17,19 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import asdict
 from typing import Any
 
-from omega.apps import naming
-from omega.apps.node.runtime import App
+from omega.apps.model import naming
+from omega.apps.run.runtime import App
 from omega.backup import history, lock, plan_volumes, releases, run, save, state
 from omega.backup.groups import BackupGroup, BackupPlan
 from omega.backup.lock import Postponed
 from omega.backup.progress import Progress
 from omega.backup.settings import BackupDirs, BackupSettings
-from omega.core import clock, dockerd
-from omega.core.errors import Failure, steps
-from omega.core.service_data import within
 from omega.repository import backup_requests, catalog, restic
 from omega.repository.backup_requests import BackupRequest
 from omega.repository.errors import ResticError
+from omega.system import clock, dockerd
+from omega.system.errors import Failure, steps
+from omega.system.service_data import within
 
 CHECK_INTERVAL = 0.5  # seconds between two checks whether to give way
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 import os
 from dataclasses import dataclass, field
 
-from omega.apps import naming
+from omega.apps.model import naming
 from omega.backup.facts import BackupFacts, Container, Volume, paths_below, unsupported_reason
 from omega.backup.settings import BackupSettings
-from omega.core import layout
-from omega.core.service_data import RUNTIME_MOUNT_TREES, is_share, within
 from omega.repository import manifest
 from omega.repository.restic import escape_pattern
+from omega.system import layout
+from omega.system.service_data import RUNTIME_MOUNT_TREES, is_share, within
 
 # Backed up on the master as the group `salt`.
 MASTER_PATHS = ("/etc/salt", "/var/lib/salt", layout.SECRETS, "/srv/rpiomega")

@@ -10,11 +10,11 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from typing import Any
 
-from omega.core import job, layout
-from omega.core.errors import Failure
 from omega.repository import backup_targets, catalog, generations, restic
 from omega.repository.errors import ResticError, RestoreError
 from omega.repository.restic import Repository
+from omega.system import job, layout
+from omega.system.errors import Failure
 
 EARLIER = "earlier"  # in the configuration directory: GENERATION/repository and GENERATION/password
 

@@ -8,12 +8,12 @@ import tempfile
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from omega.core import apt, files
-from omega.core.files import BACKUP_SUFFIX
-from omega.core.vendor import InstallError, parse_version
-from omega.docker import packages
+from omega.board.docker import packages
 from omega.repository import restic_release
 from omega.repository.restic_release import ARCHITECTURES, OLDEST, SHA256
+from omega.system import apt, files
+from omega.system.files import BACKUP_SUFFIX
+from omega.system.vendor import InstallError, parse_version
 
 PROGRAM = "/usr/local/bin/restic"
 STAMP = "/usr/local/lib/rpiomega/restic.json"  # version and checksums of the binary that this module installed
@@ -98,7 +98,7 @@ def apply(install_plan: InstallPlan, program: str = PROGRAM, stamp: str = STAMP)
     """Apply a plan. The installed restic is replaced only after the new binary has been verified.
 
     :raises InstallError: the download or apt failed; the installed restic is unchanged
-    :raises omega.core.apt.AptError: apt timed out
+    :raises omega.system.apt.AptError: apt timed out
     """
     if install_plan.package:
         result = apt.get("install", "--no-install-recommends", "restic")

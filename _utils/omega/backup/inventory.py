@@ -16,10 +16,10 @@ from typing import Any
 
 from omega.backup import state
 from omega.backup.settings import BackupDirs, BackupSettings
-from omega.core import files, formats, rfc3339, schema
 from omega.repository import catalog
 from omega.repository.backup_targets import DISK
 from omega.repository.restic import Repository
+from omega.system import files, formats, rfc3339, schema
 
 DAY = 86400
 MAX_DISKS = 4  # that take turns

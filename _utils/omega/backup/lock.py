@@ -7,8 +7,8 @@ import fcntl
 from collections.abc import Iterator
 
 from omega.backup.settings import BackupDirs
-from omega.core import files, job
 from omega.repository.errors import RestoreError
+from omega.system import files, job
 
 LOCK_TIMEOUT = 60.0
 

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from omega.apps.naming import APP_LABEL
-from omega.apps.ownership import LIBRARY
+from omega.apps.model.naming import APP_LABEL
+from omega.apps.model.ownership import LIBRARY
 from omega.backup.facts import BackupFacts, Container, Volume, is_bind, volume_path
 from omega.backup.settings import BackupSettings
-from omega.core import dockerd, service_data
-from omega.core.service_data import is_anonymous
-from omega.docker.containers import LABEL as MANAGED_LABEL
+from omega.board.docker.containers import LABEL as MANAGED_LABEL
 from omega.repository import manifest
+from omega.system import dockerd, service_data
+from omega.system.service_data import is_anonymous
 
 LABEL = "rpiomega.backup"
 MODES = ("dump", "pause", "hot")  # in order of precedence, if the containers of a volume disagree

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping
 
-from omega.apps import naming
+from omega.apps.model import naming
 from omega.backup import read_only
 from omega.backup.facts import BackupFacts, is_bind, paths_below, unsupported_reason, volume_path
 from omega.backup.groups import (
@@ -21,10 +21,10 @@ from omega.backup.groups import (
 from omega.backup.modes import DEFAULT_MODE
 from omega.backup.plan_volumes import plan_volumes
 from omega.backup.settings import BackupSettings
-from omega.core import layout
-from omega.core.service_data import within
 from omega.repository import backup_disk
 from omega.repository.restic import escape_pattern
+from omega.system import layout
+from omega.system.service_data import within
 
 
 def paths_to_probe(settings: BackupSettings) -> tuple[str, ...]:

@@ -6,7 +6,7 @@ import os
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, replace
 
-from omega.apps.naming import APP_LABEL, SUPERVISOR_LABEL
+from omega.apps.model.naming import APP_LABEL, SUPERVISOR_LABEL
 from omega.backup.facts import (
     BackupFacts,
     Container,
@@ -31,11 +31,18 @@ from omega.backup.groups import (
     mount_hint,
 )
 from omega.backup.modes import LABEL, dump_doubt, is_labelled_shared, managed_by_rpiomega, mode_of, opt_out_reason
-from omega.core import dockerd, layout
-from omega.core.mounts import mount_point
-from omega.core.service_data import MEMORY_FILE_SYSTEMS, belongs_to_docker, bound_folder, is_anonymous, is_share, within
 from omega.repository import catalog
 from omega.repository.restic import escape_pattern
+from omega.system import dockerd, layout
+from omega.system.mounts import mount_point
+from omega.system.service_data import (
+    MEMORY_FILE_SYSTEMS,
+    belongs_to_docker,
+    bound_folder,
+    is_anonymous,
+    is_share,
+    within,
+)
 
 _Database = tuple[tuple[str, ...], str, str]  # see `_database_key`
 _Users = dict[str, tuple[Container, ...]]  # {volume name: the containers that mount it}

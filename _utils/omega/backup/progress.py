@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from omega.core import files, job
+from omega.system import files, job
 
 WRITE_INTERVAL = 0.5  # seconds
 REPORT_INTERVAL = 10.0  # seconds after which the caller gets the bytes, even if the percentage is the same

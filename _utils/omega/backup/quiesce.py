@@ -15,11 +15,11 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from omega.apps.naming import SUPERVISOR_LABEL
+from omega.apps.model.naming import SUPERVISOR_LABEL
 from omega.backup.facts import Container, mount_name
-from omega.core import files
-from omega.core.polling import TimedOut, until
-from omega.docker.engine import EngineError, api_errors
+from omega.board.docker.engine import EngineError, api_errors
+from omega.system import files
+from omega.system.polling import TimedOut, until
 
 if TYPE_CHECKING:
     from docker import DockerClient

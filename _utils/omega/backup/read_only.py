@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 from omega.backup.facts import remote_reason
 from omega.backup.groups import NODE_PATHS, PlanDraft, SkippedItem
-from omega.core.service_data import within
+from omega.system.service_data import within
 
 
 def left_out(draft: PlanDraft) -> Iterator[SkippedItem]:

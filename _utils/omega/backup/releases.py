@@ -5,17 +5,17 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Iterator, Sequence
 
-from omega.apps import naming
-from omega.apps.mounts import overlap
-from omega.apps.node import journal
-from omega.apps.node.runtime import BACKUP_LOCK, App
-from omega.apps.ownership import OWN
-from omega.apps.version import AppVersion
+from omega.apps.model import naming
+from omega.apps.model.mounts import overlap
+from omega.apps.model.ownership import OWN
+from omega.apps.model.version import AppVersion
+from omega.apps.run import journal
+from omega.apps.run.runtime import BACKUP_LOCK, App
 from omega.backup.facts import installed_versions, real_claims, volume_path
 from omega.backup.groups import BackupGroup
-from omega.core.polling import until
 from omega.repository import manifest
 from omega.repository.errors import ResticError
+from omega.system.polling import until
 
 RELEASE_TIMEOUT = 900  # seconds for the release of an app to end
 

@@ -10,11 +10,11 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from omega.backup.config_files import MAINTENANCE
-from omega.core import files, formats, polling, schema
 from omega.repository import fingerprint, restic
 from omega.repository.backup_targets import DISK
 from omega.repository.errors import ResticError
 from omega.repository.restic import Repository
+from omega.system import files, formats, polling, schema
 
 # In the configuration directory: the URLs of the repositories known to have existed, and URL#DIGEST for each check.
 RECORD = "repositories.json"

@@ -14,19 +14,19 @@ from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
-from omega.apps.node.checkpoints.model import LIFETIME
+from omega.apps.data.model import LIFETIME
 from omega.backup import repositories
 from omega.backup.app_catalog import AppCatalog
 from omega.backup.disk_retention import DiskRetention
-from omega.core import files, limits
-from omega.core.errors import Failure
-from omega.core.service_data import is_anonymous
 from omega.repository import catalog, restic
 from omega.repository.backup_targets import DISK
 from omega.repository.catalog import CHECKPOINT_TAG, DELETED_TAG, EXPIRING_TAG, PRECOPY_TAG, TAG
 from omega.repository.errors import ResticError
 from omega.repository.restic import Repository
 from omega.repository.snapshots import is_transferred
+from omega.system import files, limits
+from omega.system.errors import Failure
+from omega.system.service_data import is_anonymous
 
 PRECOPY_MAX_AGE = 86400  # seconds after which no running backup needs a pre-copy
 

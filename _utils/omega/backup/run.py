@@ -20,14 +20,14 @@ from omega.backup.groups import BackupGroup, BackupPlan
 from omega.backup.lock import Postponed, is_needed, run_lock
 from omega.backup.progress import Progress
 from omega.backup.settings import BackupDirs, BackupSettings
-from omega.core import clock, polling
-from omega.core.errors import Failure, line, steps
-from omega.core.files import discard_tree
-from omega.docker import engine
+from omega.board.docker import engine
 from omega.repository import backup_requests, catalog, restic
 from omega.repository.backup_targets import DISK
 from omega.repository.errors import ResticError, RestoreError
 from omega.repository.snapshots import is_transferred
+from omega.system import clock, polling
+from omega.system.errors import Failure, line, steps
+from omega.system.files import discard_tree
 
 if TYPE_CHECKING:
     from docker import DockerClient
@@ -304,7 +304,7 @@ def release(dirs: BackupDirs, settings: BackupSettings) -> dict[str, Any]:
 
     :return: ``{"unpaused": container names, "problems": error messages, "interrupted": bool}``
     :raises RestoreError: busy: a backup is running
-    :raises omega.docker.engine.EngineError: containers are paused and Docker does not respond
+    :raises omega.board.docker.engine.EngineError: containers are paused and Docker does not respond
     """
     try:
         with run_lock(dirs, 0, is_urgent=False):

@@ -10,19 +10,20 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from omega.apps import naming, shadow_upload
-from omega.apps.node import lease, replicas
-from omega.apps.shadow import Base, ShadowCopy, ShadowError
+from omega.apps.data import shadow_upload
+from omega.apps.data.shadow import Base, ShadowCopy, ShadowError
+from omega.apps.model import naming
+from omega.apps.run import lease, replicas
 from omega.backup import container_config, dump, quiesce, raft, scratch
 from omega.backup.facts import Volume, paths_below, unsupported_reason, volume_path
 from omega.backup.groups import BackupGroup
 from omega.backup.progress import Progress
 from omega.backup.settings import BackupDirs, BackupSettings
-from omega.core import files, layout, mounts, process
-from omega.core.service_data import within
 from omega.repository import catalog, confinement, manifest, restic
 from omega.repository.backup_targets import BUCKET
 from omega.repository.errors import ResticError
+from omega.system import files, layout, mounts, process
+from omega.system.service_data import within
 
 if TYPE_CHECKING:
     from docker import DockerClient

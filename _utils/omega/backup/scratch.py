@@ -7,11 +7,11 @@ import os
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from omega.apps.naming import SUPERVISOR_LABEL
+from omega.apps.model.naming import SUPERVISOR_LABEL
 from omega.backup.settings import BackupDirs
-from omega.core import files, layout, mounts
-from omega.core.service_data import within
-from omega.docker.engine import api_errors
+from omega.board.docker.engine import api_errors
+from omega.system import files, layout, mounts
+from omega.system.service_data import within
 
 if TYPE_CHECKING:
     from docker import DockerClient

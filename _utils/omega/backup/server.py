@@ -23,8 +23,8 @@ import sys
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
-from omega.core.errors import Failure
 from omega.repository import backup_disk, confinement
+from omega.system.errors import Failure
 
 POLL_INTERVAL = 10  # seconds; a change of the mount table is noticed at once
 HANG_TIMEOUT = 120  # seconds
@@ -65,7 +65,7 @@ def open_storage(settings: ServerSettings) -> Storage:
     status = os.lstat(path)
     if not stat.S_ISDIR(status.st_mode):
         raise Failure(f"{path} is not a directory", "move it away")
-    # Docker may have created it, for `omega.apps.node.backup_guard`. The link count lets a disk in use sleep.
+    # Docker may have created it, for `omega.apps.data.backup_guard`. The link count lets a disk in use sleep.
     if status.st_uid == 0 and status.st_nlink <= 2 and not os.listdir(path):
         # exFAT, NTFS, CIFS and NFS with root_squash choose the owner themselves. The servers then run as that user.
         with contextlib.suppress(OSError):

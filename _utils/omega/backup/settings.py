@@ -6,9 +6,9 @@ import json
 import os
 from dataclasses import dataclass, field
 
-from omega.core import files, layout
-from omega.docker.engine import SOCKET
+from omega.board.docker.engine import SOCKET
 from omega.repository.errors import ResticError
+from omega.system import files, layout
 
 _HINT = "apply the state `backup` on this node"
 

@@ -8,8 +8,8 @@ import time
 from collections.abc import Mapping
 from typing import Any
 
-from omega.core import files, formats
 from omega.repository.backup_state import invalid_keys
+from omega.system import files, formats
 
 HISTORY_SECONDS = 31 * 86400  # of `history`, which `rpiomega dashboard` shows
 INTERRUPTED = "interrupted before it could report a result"

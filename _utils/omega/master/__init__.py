@@ -1,1 +1,1 @@
-"""Runs plans on the Salt master, without a workstation: for Salt's functions and the unattended updates."""
+"""What the Salt master runs without a workstation: plans, nightly updates, upgrades, and the repair of the cluster."""

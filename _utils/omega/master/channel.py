@@ -22,12 +22,13 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Any, Optional
 
-from omega.apps.node import replicas
-from omega.apps.node.transfer import rsync
-from omega.core import job, rpc, schema
-from omega.core.errors import Cancelled, Failure, NodeError, Refused
-from omega.core.polling import until
-from omega.core.schema import Name
+from omega.agent import rpc
+from omega.apps.migrate import rsync
+from omega.apps.run import replicas
+from omega.system import job, schema
+from omega.system.errors import Cancelled, Failure, NodeError, Refused
+from omega.system.polling import until
+from omega.system.schema import Name
 
 PORT = 5496  # apps.channel_port in salt/rpiomega/defaults.yaml
 LOST = "connection_lost"  # the kind of an error

@@ -9,11 +9,10 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
-from omega.apps.node.transfer.rsync import RECEIVE, SEND, CopyPass
+from omega.agent import rpc
+from omega.apps.migrate.rsync import RECEIVE, SEND, CopyPass
 from omega.apps.records import in_progress
 from omega.apps.records.record_store import FAILURE_LOG
-from omega.core import files, job, rpc
-from omega.core.errors import BadInput, Failure, NodeError, Refused
 from omega.master import channel
 from omega.master.channel import Command, NodeChannel
 from omega.plans.base import Plan
@@ -21,6 +20,8 @@ from omega.plans.cluster import Cluster, SiteFacts
 from omega.plans.facts import read_app_record
 from omega.plans.transport import SaltCall, Transport, User
 from omega.plans.update import UpdateOptions, gather_app, plan_update
+from omega.system import files, job
+from omega.system.errors import BadInput, Failure, NodeError, Refused
 
 log = logging.getLogger(__name__)
 
@@ -30,7 +31,7 @@ RECORD_FUNCTIONS = "omega.apps.records."
 
 
 class Minions(Protocol):
-    """Salt's jobs; see `omega.upgrade.minions`."""
+    """Salt's jobs; see `omega.master.upgrade.minions`."""
 
     def start(self, name: str, function: str) -> None:
         """Start a function on a node."""

@@ -6,18 +6,18 @@ import time
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from omega.apps.node.checkpoints.model import Proposal
-from omega.apps.node.images import data_paths, image_versions, images
-from omega.apps.node.images.data_paths import ServiceImage
-from omega.apps.node.images.images import ImageFacts
+from omega.apps.data.model import Proposal
+from omega.apps.images import data_paths, image_versions, images
+from omega.apps.images.data_paths import ServiceImage
+from omega.apps.images.images import ImageFacts
 from omega.apps.records import history
 from omega.apps.records.record_store import DeploymentRecord, StackRecord
-from omega.core import rfc3339
-from omega.core.errors import Failure
 from omega.plans import stack_volumes
 from omega.plans.base import Operation, Plan, Question
 from omega.plans.cluster import Cluster
 from omega.plans.operations import NOT_CHANGED, VERSION_FAILED, Release
+from omega.system import rfc3339
+from omega.system.errors import Failure
 
 
 @dataclass

@@ -6,10 +6,10 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from omega.core import schema
-from omega.core.errors import Refused
-from omega.core.service_data import within
 from omega.plans.transport import SaltCall, Transport
+from omega.system import schema
+from omega.system.errors import Refused
+from omega.system.service_data import within
 
 if TYPE_CHECKING:
     from omega.plans.cluster import SiteFacts

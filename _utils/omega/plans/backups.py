@@ -6,12 +6,12 @@ from collections.abc import Collection
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
+from omega.apps.model.trees import Tree
+from omega.apps.model.version import AppVersion
 from omega.apps.records.placement_history import AppBackup, newest_backup
-from omega.apps.trees import Tree
-from omega.apps.version import AppVersion
-from omega.core import rfc3339, schema, units
-from omega.core.errors import Refused
 from omega.plans.cluster import Cluster
+from omega.system import rfc3339, schema, units
+from omega.system.errors import Refused
 
 
 @dataclass(frozen=True)
@@ -111,7 +111,7 @@ def stage(
     libraries: Collection[str] = (),
 ) -> None:
     """
-    Write the verified content of trees beside the live data, which may be in use; see `omega.restore.staging`.
+    Write the verified content of trees beside the live data, which may be in use; see `omega.backup.restore.staging`.
 
     :param snapshots: from `provide`
     :param trees: with the node's real paths, each within the `BackupContents`

@@ -6,8 +6,8 @@ import abc
 from dataclasses import dataclass, field
 from typing import ClassVar
 
-from omega.core.errors import Failure, Refused
 from omega.plans.cluster import Cluster
+from omega.system.errors import Failure, Refused
 
 
 class Operation(abc.ABC):

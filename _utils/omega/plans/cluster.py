@@ -7,20 +7,21 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from omega.apps.node import control, crashes, placement
-from omega.apps.node.placement import Placement
-from omega.apps.node.replicas import Replicas
+from omega.agent import rpc
 from omega.apps.records import history, record_store
 from omega.apps.records.record_store import AppRecord, DeploymentRecord
-from omega.core import layout, rpc
-from omega.core.errors import BadInput, Failure, Refused
+from omega.apps.run import control, crashes, placement
+from omega.apps.run.placement import Placement
+from omega.apps.run.replicas import Replicas
 from omega.plans import backup_summary, permission_summary
 from omega.plans.transport import SaltCall, Transport, User
+from omega.system import layout
+from omega.system.errors import BadInput, Failure, Refused
 
 if TYPE_CHECKING:
     from typing import ParamSpec
 
-    from omega.apps.node.transfer.rsync import CopyPass
+    from omega.apps.migrate.rsync import CopyPass
     from omega.plans.base import Plan
 
     P = ParamSpec("P")
@@ -102,7 +103,7 @@ class Cluster:
     # -- nodes ---------------------------------------------------------------------------------------------
 
     def call(self, node: str, function: Callable[P, Result], /, *args: P.args, **kwargs: P.kwargs) -> Result:
-        """Run a function of `omega.core.rpc_functions` on a node, and return its validated result."""
+        """Run a function of `omega.agent.rpc_functions` on a node, and return its validated result."""
         request = rpc.Request.of(function, *args, **kwargs)
         return decode_answer(node, function, self.transport.send(node, request, read_only=False))
 

@@ -1,4 +1,4 @@
-"""Copies directories from one node to another in `omega.apps.passes`, so that little is left when their apps stop."""
+"""Copies directories from one node to another in `passes`, so that little is left when their apps stop."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 
-from omega.apps import passes
-from omega.apps.node.transfer import directory
-from omega.apps.node.transfer.rsync import CopyPass
-from omega.apps.node.transfer.tree import Changes, Checksum
-from omega.core import units
-from omega.core.errors import NodeError, Refused
+from omega.apps.data import passes
+from omega.apps.migrate import directory
+from omega.apps.migrate.rsync import CopyPass
+from omega.apps.migrate.tree import Changes, Checksum
 from omega.plans.cluster import Cluster
+from omega.system import units
+from omega.system.errors import NodeError, Refused
 
 SHORT_PASS = 5.0  # seconds of a pass over all directories, after which another would not shorten the downtime
 # The bytes by which the data may have grown when the apps stop. A changed file does not count: rsync sends only its

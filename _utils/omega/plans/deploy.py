@@ -6,21 +6,18 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from omega.apps import groups, memory, naming, ownership
-from omega.apps.memory import MemoryDemand
-from omega.apps.node import control, replicas, storage
-from omega.apps.node.checkpoints import libraries
-from omega.apps.node.checkpoints.model import Proposal
-from omega.apps.node.images import image_versions, images
-from omega.apps.node.images.images import ImageFacts
-from omega.apps.node.placement import Placement
-from omega.apps.node.preflight import NodeReport
+from omega.apps.data import libraries, storage
+from omega.apps.data.model import Proposal
+from omega.apps.images import image_versions, images
+from omega.apps.images.images import ImageFacts
+from omega.apps.model import groups, image_names, memory, naming, ownership
+from omega.apps.model.memory import MemoryDemand
+from omega.apps.model.version import AppVersion
 from omega.apps.records import history, placement_history, record_store, supervisor_service
 from omega.apps.records.record_store import AppRecord
-from omega.apps.version import AppVersion
-from omega.core import image_names, layout, units
-from omega.core.errors import Failure, Refused
-from omega.core.service_data import SHARED, within
+from omega.apps.run import control, replicas
+from omega.apps.run.placement import Placement
+from omega.apps.run.preflight import NodeReport
 from omega.plans.attempt import Attempt, add_data, data_path_questions
 from omega.plans.base import Operation, Plan, Question
 from omega.plans.cluster import Cluster, SiteFacts
@@ -28,6 +25,9 @@ from omega.plans.facts import propose_checkpoint
 from omega.plans.operations import RELEASE_INTERRUPTED, AssignNode, NameSearch, Release
 from omega.repository import backup_disk, backup_requests
 from omega.repository.backup_requests import BackupRequest
+from omega.system import layout, units
+from omega.system.errors import Failure, Refused
+from omega.system.service_data import SHARED, within
 
 
 @dataclass(frozen=True)

@@ -6,14 +6,14 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from urllib.parse import urlsplit
 
-from omega.apps import naming
-from omega.apps.node import logs
-from omega.apps.node.url_probe import NOT_HTTP, request_all
+from omega.apps.model import naming
 from omega.apps.records.record_store import AppRecord
-from omega.core import routes
-from omega.core.errors import Refused
-from omega.core.urls import HTTPS_PORTS, OTHER_PROTOCOL_PORTS, Answer
+from omega.apps.run import logs
+from omega.apps.run.url_probe import NOT_HTTP, request_all
+from omega.apps.run.urls import HTTPS_PORTS, OTHER_PROTOCOL_PORTS, Answer
 from omega.plans.cluster import Cluster, SiteFacts
+from omega.system import routes
+from omega.system.errors import Refused
 
 URL_TIMEOUT = 60.0  # seconds after the services are ready
 MAX_LISTED_URLS = 12  # of one service; a port in host mode has a URL on each node with a task

@@ -6,21 +6,20 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
-from omega.apps import permissions
-from omega.apps.node import control, journal
-from omega.apps.node.checkpoints import proposals
-from omega.apps.node.checkpoints.model import Proposal
-from omega.apps.node.images import images, unused
-from omega.apps.node.images.images import ImageFacts
-from omega.apps.node.images.registry_errors import OTHER, RegistryProblem
-from omega.apps.permissions import Footprint
+from omega.apps.data import proposals
+from omega.apps.data.model import Proposal
+from omega.apps.images import images, unused
+from omega.apps.images.images import ImageFacts
+from omega.apps.images.registry_errors import OTHER, RegistryProblem
+from omega.apps.model import image_names, permissions
+from omega.apps.model.permissions import Footprint
+from omega.apps.model.state import AppState
+from omega.apps.model.version import AppVersion
 from omega.apps.records import history, in_progress, supervisor_service
 from omega.apps.records.record_store import AppRecord, DeploymentRecord
-from omega.apps.state import AppState
-from omega.apps.version import AppVersion
-from omega.core import image_names
-from omega.core.errors import BadInput, Failure, Refused
+from omega.apps.run import control, journal
 from omega.plans.cluster import Cluster
+from omega.system.errors import BadInput, Failure, Refused
 
 
 @dataclass(frozen=True)

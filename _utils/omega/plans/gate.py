@@ -6,9 +6,9 @@ import time
 from collections.abc import Collection
 from dataclasses import dataclass, replace
 
-from omega.apps import exposure, permissions
+from omega.apps.model import exposure, permissions
+from omega.apps.model.version import AppVersion
 from omega.apps.records.record_store import ADDRESS_PERMISSION, PUBLIC_PERMISSION, AppRecord
-from omega.apps.version import AppVersion
 from omega.plans.base import Question
 from omega.plans.cluster import Cluster
 from omega.plans.facts import manager_logins, read_neighbours, recorded_neighbours

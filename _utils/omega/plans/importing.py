@@ -15,22 +15,21 @@ from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 
-from omega.apps import naming
-from omega.apps.node import placement, release
-from omega.apps.node.checkpoints import store
-from omega.apps.node.checkpoints.model import ASIDE
-from omega.apps.node.importing import answers, arrival, originals
-from omega.apps.node.importing.answers import PortAnswer
-from omega.apps.node.transfer import rsync
-from omega.apps.node.transfer.rsync import CopyPass
-from omega.apps.trees import Tree
-from omega.apps.version import AppVersion
-from omega.core import service_data
-from omega.core.errors import Failure, Refused
+from omega.apps.data import store
+from omega.apps.data.model import ASIDE
+from omega.apps.migrate import answers, arrival, originals, rsync
+from omega.apps.migrate.answers import PortAnswer
+from omega.apps.migrate.rsync import CopyPass
+from omega.apps.model import naming
+from omega.apps.model.trees import Tree
+from omega.apps.model.version import AppVersion
+from omega.apps.run import placement, release
 from omega.plans.base import Operation, Plan
 from omega.plans.cluster import Cluster
 from omega.plans.copier import Copier, stop_when_little_is_left
 from omega.plans.operations import AssignNode
+from omega.system import service_data
+from omega.system.errors import Failure, Refused
 
 PARALLEL_COPIES = 3  # while the apps are down; sshd allows ten sessions on one connection
 AGAIN = "run the same command again"

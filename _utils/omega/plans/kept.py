@@ -5,15 +5,13 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, replace
 
-from omega.apps.node import control, kept
-from omega.apps.node.checkpoints import proposals
-from omega.apps.node.checkpoints.model import FAILOVER, INCOMING, REPLACED
-from omega.apps.node.kept import KeptData
-from omega.apps.node.replicas import Replicas, ReplicaState, primaries
+from omega.apps.data import kept, proposals
+from omega.apps.data.kept import KeptData
+from omega.apps.data.model import FAILOVER, INCOMING, REPLACED
 from omega.apps.records import history
 from omega.apps.records.record_store import AppRecord
-from omega.core import units
-from omega.core.errors import BadInput, Refused
+from omega.apps.run import control
+from omega.apps.run.replicas import Replicas, ReplicaState, primaries
 from omega.plans import gate
 from omega.plans.attempt import Attempt, add_data, describe_fate
 from omega.plans.base import Operation, Plan
@@ -22,6 +20,8 @@ from omega.plans.deploy import describe_changes
 from omega.plans.facts import read_app_record, read_images, reconcile
 from omega.plans.move_replica import SwitchPrimary
 from omega.plans.operations import RELEASE_INTERRUPTED, Release
+from omega.system import units
+from omega.system.errors import BadInput, Refused
 
 STAYING = "they would replace a file, or become a part of a database or of another app's data"
 

@@ -14,21 +14,18 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from omega.apps import groups
-from omega.apps.node import control, departure, journal, preflight, release
-from omega.apps.node.checkpoints import proposals, store
-from omega.apps.node.checkpoints.model import ASIDE, INCOMING
-from omega.apps.node.images import images
-from omega.apps.node.preflight import NodeReport
-from omega.apps.node.transfer import directory, rsync
-from omega.apps.node.transfer.directory import DirectoryState
+from omega.apps.data import proposals, store
+from omega.apps.data.model import ASIDE, INCOMING
+from omega.apps.images import images
+from omega.apps.migrate import departure, directory, rsync
+from omega.apps.migrate.directory import DirectoryState
+from omega.apps.model import groups
+from omega.apps.model.state import AppState
+from omega.apps.model.trees import Tree, covered, outermost
+from omega.apps.model.version import AppVersion
 from omega.apps.records.record_store import AppRecord
-from omega.apps.state import AppState
-from omega.apps.trees import Tree, covered, outermost
-from omega.apps.version import AppVersion
-from omega.core import layout, units
-from omega.core.errors import BadInput, Failure, Refused
-from omega.core.service_data import SHARED, within
+from omega.apps.run import control, journal, preflight, release
+from omega.apps.run.preflight import NodeReport
 from omega.plans import endpoints
 from omega.plans.base import Operation, Plan
 from omega.plans.cluster import Cluster
@@ -36,6 +33,9 @@ from omega.plans.copier import Copier, stop_when_little_is_left
 from omega.plans.facts import read_running_state, reconcile
 from omega.plans.move_replica import plan_replica_move
 from omega.plans.operations import AssignNode
+from omega.system import layout, units
+from omega.system.errors import BadInput, Failure, Refused
+from omega.system.service_data import SHARED, within
 
 GUIDE = "see `rpiomega help app-rules moves`"
 

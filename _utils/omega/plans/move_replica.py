@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Collection
 from dataclasses import dataclass, replace
 
-from omega.apps.node import control
-from omega.apps.node.placement import Placement
-from omega.apps.node.replicas import Replicas, ReplicaState
-from omega.core.errors import BadInput, Failure, Refused
+from omega.apps.run import control
+from omega.apps.run.placement import Placement
+from omega.apps.run.replicas import Replicas, ReplicaState
 from omega.plans import endpoints
 from omega.plans.base import Operation, Plan
 from omega.plans.cluster import Cluster, SiteFacts
+from omega.system.errors import BadInput, Failure, Refused
 
 
 def plan_replica_move(

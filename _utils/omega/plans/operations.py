@@ -6,17 +6,17 @@ import time
 from dataclasses import dataclass, field, replace
 from typing import Protocol
 
-from omega.apps import naming
-from omega.apps.node import control, placement, release
-from omega.apps.node.checkpoints.model import PLACES, POOL
+from omega.apps.data.model import PLACES, POOL
+from omega.apps.model import naming
+from omega.apps.model.state import RUNNING, STARTING
+from omega.apps.model.trees import Tree
 from omega.apps.records import supervisor_service
 from omega.apps.records.record_store import AppRecord
-from omega.apps.state import RUNNING, STARTING
-from omega.apps.trees import Tree
-from omega.core.errors import Failure
+from omega.apps.run import control, placement, release
 from omega.plans import endpoints
 from omega.plans.base import Operation
 from omega.plans.cluster import ROLLED_BACK, Cluster, not_deployed
+from omega.system.errors import Failure
 
 RELEASE_INTERRUPTED = "A new version that has started keeps running, unless it fails: `rpiomega ps` shows the result."
 # The kinds of a `Release`'s errors. After any other, `facts.reconcile` finds out which version the node has.

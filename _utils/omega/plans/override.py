@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from omega.apps.node import control, saved_routes, url_probe
-from omega.apps.node.replicas import Replicas
-from omega.apps.state import AppState
-from omega.core.errors import BadInput, Refused
+from omega.apps.model.state import AppState
+from omega.apps.run import control, saved_routes, url_probe
+from omega.apps.run.replicas import Replicas
 from omega.plans import endpoints
 from omega.plans.base import Operation, Plan
 from omega.plans.cluster import Cluster, SiteFacts
+from omega.system.errors import BadInput, Refused
 
 
 def plan_override(site: SiteFacts, replicas: Replicas, app: str, timeout: float) -> Plan:

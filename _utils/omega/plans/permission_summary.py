@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from omega.apps.permissions import ROOT, is_root
+from omega.apps.model.permissions import ROOT, is_root
 
 if TYPE_CHECKING:
     from omega.plans.cluster import SiteFacts

@@ -8,13 +8,13 @@ import posixpath
 from collections.abc import Collection, Iterable
 from dataclasses import replace
 
-from omega.apps import ownership
+from omega.apps.model import ownership, read_only_backups
+from omega.apps.model.version import AppVersion
 from omega.apps.records.record_store import StackRecord
-from omega.apps.version import AppVersion
-from omega.core import compose_file, read_only_backups
-from omega.core.service_data import DISPOSABLE, exemption, may_hold_read_only_data, within
 from omega.plans import stack_volumes
 from omega.plans.cluster import Cluster
+from omega.system import compose_file
+from omega.system.service_data import DISPOSABLE, exemption, may_hold_read_only_data, within
 
 
 def with_answers(

@@ -5,14 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 
-from omega.apps import naming, ownership
-from omega.apps.node import placement, release, storage
-from omega.apps.version import AppVersion
-from omega.core import units
-from omega.core.errors import Failure, Refused
-from omega.core.service_data import DISPOSABLE, VOLUME, Data, within
+from omega.apps.data import storage
+from omega.apps.model import naming, ownership
+from omega.apps.model.version import AppVersion
+from omega.apps.run import placement, release
 from omega.plans.base import Operation, Plan
 from omega.plans.cluster import Cluster
+from omega.system import units
+from omega.system.errors import Failure, Refused
+from omega.system.service_data import DISPOSABLE, VOLUME, Data, within
 
 
 @dataclass(frozen=True)

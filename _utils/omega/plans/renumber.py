@@ -1,4 +1,4 @@
-"""What becomes of the apps when the nodes get new addresses; see `rpiomega.actions.renumber`."""
+"""What becomes of the apps when the nodes get new addresses; see `rpiomega.repair.renumber`."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ import re
 from collections.abc import Mapping
 from dataclasses import replace
 
-from omega.apps.node import control, release
 from omega.apps.records.record_store import ADDRESS_PERMISSION, AppRecord
-from omega.core.errors import Failure
+from omega.apps.run import control, release
 from omega.plans.cluster import Cluster
+from omega.system.errors import Failure
 
 _IPV4 = re.compile(
     r"(?<![\d.])(?:(?:25[0-5]|2[0-4]\d|1\d\d|[1-9]?\d)\.){3}(?:25[0-5]|2[0-4]\d|1\d\d|[1-9]?\d)(?!\.?\d)"

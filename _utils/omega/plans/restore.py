@@ -10,18 +10,16 @@ import time
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 
-from omega.apps import ownership, permissions
-from omega.apps.node import control, kept, preflight, release
-from omega.apps.node.checkpoints import proposals, store
-from omega.apps.node.checkpoints.model import INCOMING, Proposal
-from omega.apps.node.images.images import ImageFacts
+from omega.apps.data import kept, proposals, store
+from omega.apps.data.model import INCOMING, Proposal
+from omega.apps.images.images import ImageFacts
+from omega.apps.model import ownership, permissions
+from omega.apps.model.trees import Tree
+from omega.apps.model.version import AppVersion
 from omega.apps.records import history
 from omega.apps.records.placement_history import AppBackup
 from omega.apps.records.record_store import AppRecord
-from omega.apps.trees import Tree
-from omega.apps.version import AppVersion
-from omega.core import units
-from omega.core.errors import BadInput, Failure, Refused
+from omega.apps.run import control, preflight, release
 from omega.plans import backups, gate
 from omega.plans.attempt import Attempt, add_data, describe_fate
 from omega.plans.backups import BackupContents
@@ -31,6 +29,8 @@ from omega.plans.deploy import describe_changes
 from omega.plans.facts import read_images, reconcile
 from omega.plans.move import target_problems, with_host_disks
 from omega.plans.operations import AssignNode, Release
+from omega.system import units
+from omega.system.errors import BadInput, Failure, Refused
 
 
 @dataclass(frozen=True)

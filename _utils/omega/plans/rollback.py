@@ -9,16 +9,15 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, replace
 
-from omega.apps.node import control, preflight
-from omega.apps.node.checkpoints import proposals, store
-from omega.apps.node.checkpoints.model import FAILED, UPDATE, Checkpoint, Proposal
-from omega.apps.node.images.images import ImageFacts
+from omega.apps.data import proposals, store
+from omega.apps.data.model import FAILED, UPDATE, Checkpoint, Proposal
+from omega.apps.images.images import ImageFacts
+from omega.apps.model import image_names
+from omega.apps.model.version import ONCE, AppVersion
 from omega.apps.records import history
 from omega.apps.records.history import HistoryEntry
 from omega.apps.records.record_store import AppRecord
-from omega.apps.version import ONCE, AppVersion
-from omega.core import image_names, rfc3339
-from omega.core.errors import BadInput, Failure, Refused
+from omega.apps.run import control, preflight
 from omega.plans import gate
 from omega.plans.attempt import Attempt, add_data, describe_fate
 from omega.plans.base import Plan, Question
@@ -26,6 +25,8 @@ from omega.plans.cluster import Cluster
 from omega.plans.deploy import describe_changes
 from omega.plans.facts import propose_checkpoint, read_app_record, read_images, reconcile
 from omega.plans.operations import RELEASE_INTERRUPTED, Release
+from omega.system import rfc3339
+from omega.system.errors import BadInput, Failure, Refused
 
 
 @dataclass(frozen=True)

@@ -8,13 +8,13 @@ from collections.abc import Iterator
 from typing import Any
 
 from omega.apps.records.record_store import StackRecord
-from omega.core.node_list import node_list
-from omega.core.service_data import BIND, VOLUME
 from omega.plans import read_only, stack_volumes
 from omega.plans.cluster import Cluster
 from omega.plans.deploy import ReportBackup, RequestBackup
 from omega.plans.endpoints import Endpoints
 from omega.repository.backup_requests import BackupRequest
+from omega.system.node_list import node_list
+from omega.system.service_data import BIND, VOLUME
 
 
 def deploy_stack(cluster: Cluster, name: str, record: StackRecord) -> None:

@@ -8,13 +8,13 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 from typing import Any
 
-from omega.apps.naming import digest
-from omega.apps.node import task_volumes
-from omega.apps.node.images import images
+from omega.apps.data import task_volumes
+from omega.apps.images import images
+from omega.apps.model.naming import digest
 from omega.apps.records.record_store import StackRecord
-from omega.core import compose_file, service_data
-from omega.core.node_list import node_list
 from omega.plans.cluster import Cluster
+from omega.system import compose_file, service_data
+from omega.system.node_list import node_list
 
 Service = dict[str, Any]  # of a Compose file
 Declared = Mapping[str, list[str]]  # {image: its volumes' container paths}, without the images that cannot be read

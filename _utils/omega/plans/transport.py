@@ -1,7 +1,7 @@
 """
 What a `Cluster` needs of the program that runs a plan: a `Transport` to the nodes, and a `User`.
 
-The workstation has SSH and a terminal (`rpiomega.actions.deploy.cluster`). The master has TLS and the result of a Salt
+The workstation has SSH and a terminal (`rpiomega.apps.cluster`). The master has TLS and the result of a Salt
 job (`omega.master.cluster`).
 """
 
@@ -14,11 +14,11 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from omega.core import rpc
-from omega.core.errors import Failure
+from omega.agent import rpc
+from omega.system.errors import Failure
 
 if TYPE_CHECKING:
-    from omega.apps.node.transfer.rsync import CopyPass
+    from omega.apps.migrate.rsync import CopyPass
     from omega.plans.base import Plan
 
 
@@ -31,7 +31,7 @@ class SaltCall:
     :param local: it needs neither the master nor a pillar
     :param detach: it continues if the caller disconnects
     :param timeout: seconds after which the transport may end it; 0: never
-    :param on_commit: saves the record when a manager's transaction asks for that; see `omega.swarm.stack.deployed`
+    :param on_commit: saves the record when a manager's transaction asks for that; see `omega.stacks.deployed`
     """
 
     function: str

@@ -1,7 +1,7 @@
 """
 `update`: saves the data, and deploys the images that the tags of an app or stack name now. Needs no project folder.
 
-A failed update of an app is rolled back by `operations.Release.undo` and `omega.apps.node.release`.
+A failed update of an app is rolled back by `operations.Release.undo` and `omega.apps.run.release`.
 """
 
 from __future__ import annotations
@@ -13,14 +13,12 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import Generic, TypeVar
 
-from omega.apps.node import control, release
-from omega.apps.node.checkpoints.model import Proposal
-from omega.apps.node.images import images, registry_errors
-from omega.apps.node.images.images import ImageFacts
+from omega.apps.data.model import Proposal
+from omega.apps.images import images, registry_errors
+from omega.apps.images.images import ImageFacts
 from omega.apps.records import history
 from omega.apps.records.record_store import AppRecord, DeploymentRecord, StackRecord
-from omega.core import rfc3339
-from omega.core.errors import Refused, steps
+from omega.apps.run import control, release
 from omega.plans import gate
 from omega.plans.attempt import Attempt, add_data, data_path_questions
 from omega.plans.base import Operation, Plan, Question
@@ -39,6 +37,8 @@ from omega.plans.facts import (
 )
 from omega.plans.operations import RELEASE_INTERRUPTED, Release
 from omega.plans.stack import deploy_stack
+from omega.system import rfc3339
+from omega.system.errors import Refused, steps
 
 NodeBackup = Callable[[list[str]], dict[str, str]]
 Record = TypeVar("Record", bound=DeploymentRecord, covariant=True)
@@ -332,7 +332,7 @@ class BackUp(Operation):
 
 @dataclass
 class DeployStack(Operation):
-    """Deploys the record of a stack. The manager's transaction rolls it back (`omega.swarm.stack.deployed`)."""
+    """Deploys the record of a stack. The manager's transaction rolls it back (`omega.stacks.deployed`)."""
 
     name: str
     record: StackRecord

@@ -1,0 +1,1 @@
+"""The daemon and the fence of replicated apps."""

@@ -18,14 +18,14 @@ from collections.abc import Callable, Iterator
 from dataclasses import asdict
 from typing import IO, Any
 
-from omega.apps.node import lease, replicas, requirements, runtime
-from omega.apps.node.replicas import UPGRADE_HINT, PoolState, ReplicaState, ReplicationError
 from omega.apps.records import record_store
-from omega.core import files, formats, layout, process, systemd
-from omega.core.errors import Failure
+from omega.apps.run import lease, replicas, requirements, runtime
+from omega.apps.run.replicas import UPGRADE_HINT, PoolState, ReplicaState, ReplicationError
 from omega.replication import host, memory, pool, records, space
 from omega.replication.protocol import Timing
 from omega.replication.replica import Replica
+from omega.system import files, formats, layout, process, systemd
+from omega.system.errors import Failure
 
 MOUNT_POOL = "/usr/local/lib/rpiomega/pool.sh"
 TIMING_VARIABLE = "RPIOMEGA_REPLICATION_TIMING"  # fields of `Timing` as JSON
@@ -215,7 +215,7 @@ def _repeat(
 
 
 def _blocks(reader: IO[bytes]) -> Iterator[bytes]:
-    """Yield the stream of `omega.apps.node.replicas.call`. btrfs would take one that ends early for complete."""
+    """Yield the stream of `omega.apps.run.replicas.call`. btrfs would take one that ends early for complete."""
     while len(header := reader.read(4)) == 4:
         if not (length := int.from_bytes(header, "big")):
             return

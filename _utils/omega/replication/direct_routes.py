@@ -15,11 +15,11 @@ import socket
 import subprocess
 from typing import Any
 
-from omega.apps import naming
-from omega.apps.node import replicas, runtime, saved_routes
-from omega.apps.node.runtime import App, engine
-from omega.apps.version import AppVersion
-from omega.core import files, netns, routes
+from omega.apps.model import naming
+from omega.apps.model.version import AppVersion
+from omega.apps.run import replicas, runtime, saved_routes
+from omega.apps.run.runtime import App, engine
+from omega.system import files, netns, routes
 
 DIRECTORY = "/var/lib/rpiomega/ingress/dynamic"  # ingress.dynamic_dir in salt/rpiomega/defaults.yaml
 STAND_IN = "rpiomega-ingress-stand-in"

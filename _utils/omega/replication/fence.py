@@ -16,9 +16,9 @@ import signal
 import sys
 import time
 
-from omega.apps.node import lease
-from omega.apps.node.address import interface
-from omega.core import layout, systemd
+from omega.apps.run import lease
+from omega.board.network import interface
+from omega.system import layout, systemd
 
 INTERVAL = 0.5  # seconds
 LOCK = "/run/rpiomega-fence.lock"  # held while `main` runs
@@ -94,7 +94,7 @@ def _signal(bundle: str, number: int) -> bool:
 
 
 def _remove_address(app: str) -> None:
-    """Withdraw the app's claim (`omega.apps.node.address.claims`), and do not rely on that daemon."""
+    """Withdraw the app's claim (`omega.apps.address.claims`), and do not rely on that daemon."""
     with contextlib.suppress(OSError, ValueError), open(f"{layout.APP_ADDRESSES}/{app}", encoding="ascii") as claim:
         os.remove(claim.name)
         interface.remove(json.load(claim)["address"])

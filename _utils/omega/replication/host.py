@@ -7,20 +7,20 @@ import os
 from collections.abc import Iterator
 from typing import Any
 
-from omega.apps import naming
-from omega.apps.node import lease, placement, preflight, replicas, requirements, runtime
-from omega.apps.node.images import images
-from omega.apps.node.runtime import App, AppError, engine
-from omega.apps.version import AppVersion
-from omega.core import dockerd, formats, layout, swarm_conflicts
-from omega.core.service_data import HERE, within
+from omega.apps.images import images
+from omega.apps.model import naming
+from omega.apps.model.version import AppVersion
+from omega.apps.run import lease, placement, preflight, replicas, requirements, runtime
+from omega.apps.run.runtime import App, AppError, engine
 from omega.replication import fence, pool
+from omega.system import dockerd, formats, layout, swarm_conflicts
+from omega.system.service_data import HERE, within
 
 DOCKER_STOPPED = "Docker is not running"
 
 
 def problem() -> str:
-    """Return why this node can run no replicated app, or "". What may hang is in `omega.apps.node.node_health`."""
+    """Return why this node can run no replicated app, or "". What may hang is in `omega.apps.run.node_health`."""
     if pool_problem := pool.problem():
         return pool_problem
     if not fence.is_running():
@@ -59,7 +59,7 @@ def _missing_requirements(app: App, version: AppVersion) -> Iterator[str]:
 
 
 def register_requirements() -> None:
-    """Have `omega.apps.node.watcher` keep the pool's disk mounted, and the shares that a takeover would need."""
+    """Have `omega.apps.run.watcher` keep the pool's disk mounted, and the shares that a takeover would need."""
     paths = {layout.POOL_IMAGE: True}
     primaries = replicas.primaries()
     for text in replicas.versions():

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from omega.apps.node import lease
-from omega.apps.node.replicas import ReplicationError
-from omega.core import events
-from omega.core.polling import until
+from omega.apps.run import lease
+from omega.apps.run.replicas import ReplicationError
 from omega.replication import memory, peers, protocol
 from omega.replication.protocol import Record
 from omega.replication.transfer import TransferState
 from omega.replication.volume import ReplicatedVolume
+from omega.system import events
+from omega.system.polling import until
 
 
 class KeptSnapshots:

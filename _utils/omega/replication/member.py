@@ -11,12 +11,12 @@ import threading
 from collections.abc import Callable
 from dataclasses import asdict, replace
 
-from omega.apps.node import lease, replicas
-from omega.apps.node.replicas import ReplicationError
-from omega.core import files, layout, schema
-from omega.core.errors import Failure
+from omega.apps.run import lease, replicas
+from omega.apps.run.replicas import ReplicationError
 from omega.replication import fence, memory, protocol, records
 from omega.replication.protocol import Record, Timing, View
+from omega.system import files, layout, schema
+from omega.system.errors import Failure
 
 log = logging.getLogger(__name__)
 

@@ -12,8 +12,8 @@ import os
 from dataclasses import asdict
 
 from omega.apps.records import record_store
-from omega.core import files, formats, layout, schema
 from omega.replication.protocol import Record
+from omega.system import files, formats, layout, schema
 
 # When the owner chooses an app's data, the epoch jumps to the next multiple of this. So the choice outranks the moves
 # and failovers that its node may have missed.

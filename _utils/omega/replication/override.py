@@ -12,17 +12,17 @@ import os
 import secrets
 from dataclasses import replace
 
-from omega.apps import naming
-from omega.apps.node import supervisor
-from omega.apps.node.replicas import ReplicationError
-from omega.apps.node.runtime import App, engine
-from omega.core import events
-from omega.core.polling import until
+from omega.apps.model import naming
+from omega.apps.run import supervisor
+from omega.apps.run.replicas import ReplicationError
+from omega.apps.run.runtime import App, engine
 from omega.replication import host, memory, peers
 from omega.replication.direct_routes import DirectRoutes
 from omega.replication.protocol import Record
 from omega.replication.reporting import Reporter
 from omega.replication.volume import ReplicatedVolume
+from omega.system import events
+from omega.system.polling import until
 
 MOUNT_TIMEOUT = 60.0  # seconds
 

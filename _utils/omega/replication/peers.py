@@ -5,8 +5,8 @@ from __future__ import annotations
 import contextlib
 from dataclasses import dataclass
 
-from omega.apps.node import replicas
-from omega.apps.node.replicas import ReplicationError
+from omega.apps.run import replicas
+from omega.apps.run.replicas import ReplicationError
 
 TIMEOUT = 2.0  # seconds for each manager
 

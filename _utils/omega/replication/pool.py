@@ -5,7 +5,7 @@ An app's subvolumes in this node's btrfs pool. Its directory there has:
 - ``SERIAL-RANDOM-DIGEST``: a complete read-only snapshot, with the same name and content on each node that has it
 - ``version-DIGEST``: the `AppVersion` that wrote such a snapshot
 - ``kept-TIME``: writes that the app no longer has. Only the owner deletes it
-- ``checkpoint-ID``: the data before an update; see `omega.apps.node.checkpoints`
+- ``checkpoint-ID``: the data before an update; see `omega.apps.data`
 - ``NAME.new``: a subvolume that is being made or sent. A read-only one can be renamed only within its directory
 """
 
@@ -26,13 +26,13 @@ import uuid
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator
 from datetime import datetime
 
-from omega.apps import naming
-from omega.apps.node import replicas
-from omega.apps.node.kept import NAME_FORMAT
-from omega.apps.node.replicas import ReplicationError
-from omega.core import files, layout, mounts, process
+from omega.apps.data.kept import NAME_FORMAT
+from omega.apps.model import naming
+from omega.apps.run import replicas
+from omega.apps.run.replicas import ReplicationError
 from omega.replication import space
 from omega.replication.space import Change
+from omega.system import files, layout, mounts, process
 
 SNAPSHOT = re.compile(r"\d{8}-[0-9a-f]{6}-[0-9a-f]{12}")
 TIMEOUT = 600.0  # seconds for a command of btrfs, which may wait for a slow card

@@ -9,15 +9,15 @@ import os
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from omega.apps import naming
-from omega.apps.node import journal, lease, replicas
-from omega.apps.node.replicas import ReplicationError
-from omega.core import files
-from omega.core.errors import Failure
+from omega.apps.model import naming
+from omega.apps.run import journal, lease, replicas
+from omega.apps.run.replicas import ReplicationError
 from omega.replication import fence, pool, protocol, space
 from omega.replication.space import Change
 from omega.replication.transfer import TransferState
 from omega.replication.volume import ReplicatedVolume
+from omega.system import files
+from omega.system.errors import Failure
 
 MAX_NESTED_SHOWN = 3
 FLUSH_TIMEOUT = 30.0  # seconds for a running copy to end

@@ -14,7 +14,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Optional
 
-from omega.core import limits
+from omega.system import limits
 
 
 @dataclass(frozen=True)

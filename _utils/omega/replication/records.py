@@ -7,11 +7,11 @@ import contextlib
 from dataclasses import asdict
 from typing import Any
 
-from omega.apps.node.replicas import UPGRADE_HINT, ReplicationError
-from omega.core import consul_agent, formats, local_api, schema
+from omega.apps.run.replicas import UPGRADE_HINT, ReplicationError
 from omega.replication.protocol import Record
+from omega.system import consul_agent, formats, local_api, schema
 
-PREFIX = "rpiomega/replicas/"  # omega.consul.policies.REPLICAS
+PREFIX = "rpiomega/replicas/"  # omega.cluster.consul.policies.REPLICAS
 TIMEOUT = 4.0  # seconds
 # The defaults of these would mean that replication was switched off, which deletes the copies.
 _REQUIRED = schema.Keys({"epoch": int, "primary": str, "standby": str})

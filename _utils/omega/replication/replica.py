@@ -8,11 +8,9 @@ import os
 import time
 from dataclasses import dataclass
 
-from omega.apps.node import lease, replicas
-from omega.apps.node.replicas import ReplicaState
-from omega.apps.node.runtime import App
-from omega.core.errors import Failure
-from omega.core.polling import until
+from omega.apps.run import lease, replicas
+from omega.apps.run.replicas import ReplicaState
+from omega.apps.run.runtime import App
 from omega.replication import fence, host, protocol
 from omega.replication.kept import KeptSnapshots
 from omega.replication.member import Member
@@ -25,6 +23,8 @@ from omega.replication.resignation import Resignation
 from omega.replication.standby import Standby
 from omega.replication.transfer import TransferState
 from omega.replication.volume import ReplicatedVolume
+from omega.system.errors import Failure
+from omega.system.polling import until
 
 START_TIMEOUT = 120.0  # seconds for a new primary to mount the data and move the label
 log = logging.getLogger(__name__)

@@ -6,13 +6,13 @@ import contextlib
 import time
 from dataclasses import replace
 
-from omega.apps.node import lease, replicas
-from omega.apps.node.replicas import Loss, ReplicationError
-from omega.apps.node.runtime import read_data_state
-from omega.core import events, files, quorum
+from omega.apps.run import lease, replicas
+from omega.apps.run.replicas import Loss, ReplicationError
+from omega.apps.run.runtime import read_data_state
 from omega.replication import protocol
 from omega.replication.protocol import Record
 from omega.replication.standby import Standby
+from omega.system import events, files, quorum
 
 START_TIME = 90.0  # seconds after a takeover, in which the app is expected to start
 OVERDUE = 40.0  # seconds after which a step of a failover is no longer expected; more than an election of Consul

@@ -9,9 +9,9 @@ from __future__ import annotations
 import logging
 import math
 
-from omega.apps.node import lease, node_health, replicas
-from omega.apps.node.replicas import ReplicationError
-from omega.apps.node.runtime import App
+from omega.apps.run import lease, node_health, replicas
+from omega.apps.run.replicas import ReplicationError
+from omega.apps.run.runtime import App
 from omega.replication.member import Member
 
 log = logging.getLogger(__name__)

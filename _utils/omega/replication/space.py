@@ -16,8 +16,8 @@ import threading
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
-from omega.apps.node.replicas import ReplicationError
-from omega.core import files, layout, limits, process, units
+from omega.apps.run.replicas import ReplicationError
+from omega.system import files, layout, limits, process, units
 
 # Shares of the pool:
 RESERVE = 0.1  # what copies leave to this node's own apps

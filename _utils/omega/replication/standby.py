@@ -6,17 +6,17 @@ import contextlib
 import time
 from collections.abc import Iterable
 
-from omega.apps.node import lease, node_health
-from omega.apps.node.replicas import MANUAL, ReplicationError
-from omega.apps.node.runtime import AppError
-from omega.apps.version import AppVersion
-from omega.core.errors import Failure
-from omega.core.polling import until
+from omega.apps.model.version import AppVersion
+from omega.apps.run import lease, node_health
+from omega.apps.run.replicas import MANUAL, ReplicationError
+from omega.apps.run.runtime import AppError
 from omega.replication import host, protocol
 from omega.replication.pool import SNAPSHOT
 from omega.replication.space import Budget, Change
 from omega.replication.transfer import TransferState
 from omega.replication.volume import ReplicatedVolume
+from omega.system.errors import Failure
+from omega.system.polling import until
 
 
 class Standby:

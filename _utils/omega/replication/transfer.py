@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 import threading
 
-from omega.apps.node import lease
-from omega.core import files, layout
+from omega.apps.run import lease
+from omega.system import files, layout
 
 
 class TransferState:

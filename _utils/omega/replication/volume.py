@@ -13,19 +13,19 @@ import os
 import shutil
 import threading
 
-from omega.apps import naming
-from omega.apps.node import journal, lease, replicas
-from omega.apps.node.checkpoints import aside, store
-from omega.apps.node.checkpoints.model import ASIDE, MOVED, Checkpoint
-from omega.apps.node.replicas import ReplicationError
-from omega.apps.node.runtime import STATE_FILE, App
-from omega.apps.trees import Tree
-from omega.core import files, layout, mounts, service_data
-from omega.core.polling import until
+from omega.apps.data import aside, store
+from omega.apps.data.model import ASIDE, MOVED, Checkpoint
+from omega.apps.model import naming
+from omega.apps.model.trees import Tree
+from omega.apps.run import journal, lease, replicas
+from omega.apps.run.replicas import ReplicationError
+from omega.apps.run.runtime import STATE_FILE, App
 from omega.replication import fence, host, memory, peers, pool, space
 from omega.replication.member import Member
 from omega.replication.pool import AppPool
 from omega.replication.protocol import Record
+from omega.system import files, layout, mounts, service_data
+from omega.system.polling import until
 
 FENCE_TIMEOUT = 60.0  # seconds for killed containers to end
 log = logging.getLogger(__name__)

@@ -12,8 +12,8 @@ import os
 import re
 from dataclasses import dataclass
 
-from omega.core import mounts
-from omega.core.service_data import MEMORY_FILE_SYSTEMS, within
+from omega.system import mounts
+from omega.system.service_data import MEMORY_FILE_SYSTEMS, within
 
 UNIT = "rpiomega-rest-server.service"
 # rest_server in salt/rpiomega/defaults.yaml has the same ports.

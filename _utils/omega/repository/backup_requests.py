@@ -13,8 +13,8 @@ import os
 import time
 from dataclasses import asdict, dataclass, replace
 
-from omega.core import files, formats, layout, schema
-from omega.core.schema import Name, Timestamp
+from omega.system import files, formats, layout, schema
+from omega.system.schema import Name, Timestamp
 
 
 @dataclass(frozen=True)

@@ -2,7 +2,7 @@
 
 from typing import Annotated, Any, Optional
 
-from omega.core.schema import Keys, Timestamp, decode
+from omega.system.schema import Keys, Timestamp, decode
 
 GroupOrCheck = Annotated[
     dict[str, Any],

@@ -7,7 +7,7 @@ import urllib.parse
 from collections.abc import Iterable
 from typing import Any
 
-from omega.core import polling, rfc3339
+from omega.system import polling, rfc3339
 
 DISK = "disk"
 BUCKET = "bucket"

@@ -9,14 +9,14 @@ from collections.abc import Callable, Iterable
 from datetime import datetime, timezone
 from typing import Any
 
-from omega.core import rfc3339
-from omega.core.service_data import within
 from omega.repository.errors import RestoreError
 from omega.repository.manifest import NAME as MANIFEST
+from omega.system import rfc3339
+from omega.system.service_data import within
 
 TAG = "rpiomega"  # on every snapshot that rpiomega creates, in addition to group=, run= and mode=
-PRECOPY_TAG = "rpiomega-warm"  # in place of TAG: an inconsistent snapshot; see omega.apps.shadow_upload
-CHECKPOINT_TAG = "rpiomega-checkpoint"  # in place of TAG: see omega.apps.node.checkpoints.snapshots
+PRECOPY_TAG = "rpiomega-warm"  # in place of TAG: an inconsistent snapshot; see omega.apps.data.shadow_upload
+CHECKPOINT_TAG = "rpiomega-checkpoint"  # in place of TAG: see omega.apps.data.snapshots
 EXPIRING_TAG = "rpiomega-expiring"  # on a checkpoint that may be forgotten by its age
 DELETED_TAG = "rpiomega-deleted="  # in place of TAG, before the ID of a checkpoint that its node has deleted
 

@@ -14,9 +14,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from omega.core import mount_health, mounts
 from omega.repository import backup_disk
 from omega.repository.errors import DISK_HINTS, ResticError
+from omega.system import mount_health, mounts
 
 MIN_FREE_BYTES = 50_000_000  # a few of restic's packs
 MAX_RESERVE = 5_000_000_000  # bytes for the next backups; on a small disk, a tenth of it

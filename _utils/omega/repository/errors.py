@@ -14,7 +14,7 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
-from omega.core.errors import ClassifiedFailure
+from omega.system.errors import ClassifiedFailure
 
 
 class RestoreError(ClassifiedFailure):

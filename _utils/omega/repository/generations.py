@@ -21,8 +21,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
-from omega.core import files, formats, rfc3339
-from omega.core.errors import Failure
+from omega.system import files, formats, rfc3339
+from omega.system.errors import Failure
 
 FILE = "generations.json"
 ROLES = ("worker", "manager", "master")  # a role's backups contain secrets that the roles before it must not read

@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, BinaryIO
 
-from omega.core import files, formats
+from omega.system import files, formats
 
 NAME = "rpiomega-manifest.json"
 MAX_SAMPLE_FILES = 200

@@ -13,12 +13,12 @@ import os
 import re
 from typing import Any
 
-from omega.core import formats, layout
-from omega.core.errors import Failure
+from omega.system import formats, layout
+from omega.system.errors import Failure
 
 FOLDER = f"{layout.SECRETS}/backup"
 MARK = "kit.json"
-DISK_FILE = "disk.json"  # written by `omega.secrets.backup`
+DISK_FILE = "disk.json"  # written by `omega.cluster.secrets.backup`
 FILES = (DISK_FILE, "bucket.json", "reader", "recovery")
 BUCKET_FIELDS = ("bucket", "endpoint", "region", "key_id", "key")
 FIELDS = ("cluster", "disk", *BUCKET_FIELDS, "recovery", "master", "nodes")
@@ -32,7 +32,7 @@ def digest(fields: dict[str, Any]) -> str:
 
 def key_file(text: str | None) -> dict[str, str]:
     """
-    Return key_id and key from a key file (see omega.b2.files). Missing fields are omitted.
+    Return key_id and key from a key file (see omega.repository.b2.files). Missing fields are omitted.
 
     :raises ValueError: a quoted value is not a JSON string
     """

@@ -17,7 +17,6 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from omega.core import files, layout
 from omega.repository import backup_targets, confinement, restic_release
 from omega.repository.backup_targets import BUCKET, DISK
 from omega.repository.errors import (
@@ -30,6 +29,7 @@ from omega.repository.errors import (
     timeout_error,
 )
 from omega.repository.snapshots import validated
+from omega.system import files, layout
 
 # With these settings, a backup of 922 MB in 8,153 files used 94 MB of memory instead of 168 MB.
 _ENVIRONMENT = {"GOGC": "20", "GOMAXPROCS": "1", "RESTIC_PROGRESS_FPS": "2", "LC_ALL": "C.UTF-8"}

@@ -5,8 +5,8 @@ from __future__ import annotations
 import bz2
 import os
 
-from omega.core import files, process, vendor
-from omega.core.vendor import InstallError, parse_version
+from omega.system import files, process, vendor
+from omega.system.vendor import InstallError, parse_version
 
 OLDEST = (0, 17, 0)  # --stdin-from-command and the exit codes 10 to 12 came with 0.17
 REQUIREMENT = f"restic {OLDEST[0]}.{OLDEST[1]} or newer"

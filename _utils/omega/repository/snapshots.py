@@ -8,9 +8,9 @@ import posixpath
 from collections.abc import Collection, Iterable
 from typing import Any
 
-from omega.core import rfc3339
+from omega.system import rfc3339
 
-TRANSFER_HOST = "transfer:"  # begins the host name of a snapshot from `omega.restore.transfer`
+TRANSFER_HOST = "transfer:"  # begins the host name of a snapshot from `omega.backup.restore.transfer`
 _FAR_FUTURE = "2999-01-01T00:00:00Z"
 
 

@@ -1,1 +1,1 @@
-"""Compose projects, and what they become on the cluster: an app, or a Swarm stack."""
+"""The workstation's commands for apps and stacks: they read projects, ask, and print."""

@@ -11,13 +11,13 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import unquote
 
-from omega.apps import naming
-from omega.apps.mounts import bound_directory, normalized
-from omega.apps.node.file_access import AppFile, Owner
+from omega.apps.data.file_access import AppFile, Owner
+from omega.apps.model import naming
+from omega.apps.model.mounts import bound_directory, normalized
+from omega.apps.model.version import AppVersion
 from omega.apps.records.record_store import AppRecord
-from omega.apps.version import AppVersion
-from omega.core.service_data import is_system_path, within
-from rpiomega.apps.places import place_in_folder
+from omega.system.service_data import is_system_path, within
+from rpiomega.apps.project.places import place_in_folder
 from rpiomega.errors import BadInput
 
 # A directory in the app's folder -> how a Compose file begins the paths in it.

@@ -1,4 +1,4 @@
-"""Calls the B2 API from the workstation, with the code that the nodes use (`omega.b2.worker`)."""
+"""Calls the B2 API from the workstation, with the code that the nodes use (`omega.repository.b2.worker`)."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import json
 from pathlib import Path
 from typing import Any
 
-from omega.b2 import client, files, worker
+from omega.repository.b2 import client, files, worker
 
 AdminKey = tuple[str, str]  # key ID and key
 
@@ -27,7 +27,7 @@ class Account:
         self._credentials = {"key_id": key_id.strip(), "key": key.strip(), "endpoint": endpoint}
 
     def call(self, operation: str, subject: str = "B2", **arguments: Any) -> Any:
-        """Return the result of an operation in `omega.b2.worker.CALLS`. Raise B2Error, which begins with `subject`."""
+        """Return the result of an operation in `worker.CALLS`. Raise B2Error, which begins with `subject`."""
         response = worker.respond({"account": self._credentials, "call": operation, "arguments": arguments})
         if "error" in response:
             kind = response["error"]["kind"]
@@ -55,5 +55,5 @@ def read_key_file(path: Path) -> tuple[str, str]:
 
 
 def format_key_file(key_id: str, key: str) -> str:
-    """Return the content of a key file, in the format of `omega.b2.files`."""
+    """Return the content of a key file, in the format of `omega.repository.b2.files`."""
     return f"key_id: {json.dumps(key_id)}\nkey: {json.dumps(key)}\n"

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from omega.b2.client import B2Error
+from omega.repository.b2.client import B2Error
 from rpiomega.backup.account import Account
 from rpiomega.errors import Refused
 
@@ -15,7 +15,7 @@ CLUSTER, UNFINISHED = "rpiomega-cluster", "rpiomega-unfinished"
 PREFIX = "hosts/"
 RENAME_HINT = "choose another name for backup.bucket in the site file"
 
-Bucket = dict[str, Any]  # as `omega.b2.worker` describes it
+Bucket = dict[str, Any]  # as `omega.repository.b2.worker` describes it
 
 
 @dataclass(frozen=True)

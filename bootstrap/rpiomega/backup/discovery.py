@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from omega.backup.disk import list_disk_repositories
 from omega.repository.generations import prefix
 from rpiomega.backup.account import Account
 from rpiomega.errors import about_node
-from rpiomega.node.steps.backup_disk import list_disk_repositories
 from rpiomega.remote.session import Session
 
 MAX_GENERATION = 100  # a node can create any number of folders below its own prefix

@@ -13,16 +13,16 @@ from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from omega.core import formats
+from omega.backup.backup_kit import FOLDER
+from omega.backup.backup_secrets import BackupSecrets, BackupSecretsResult
 from omega.repository import generations
 from omega.repository.generations import DELETED, EXPOSED, key_path
+from omega.system import formats
 from rpiomega.backup import bucket, phrase
 from rpiomega.backup.account import Account, format_key_file
 from rpiomega.backup.bucket import Bucket, BucketSpec
 from rpiomega.backup.discovery import newest_generation
 from rpiomega.errors import Refused
-from rpiomega.node.backup_kit import FOLDER
-from rpiomega.node.steps.backup_secrets import BackupSecrets, BackupSecretsResult
 from rpiomega.remote.node import Node
 from rpiomega.site import Site
 
@@ -31,7 +31,7 @@ WRITE_CAPABILITIES = (*READ_CAPABILITIES, "writeFiles")
 ADMIN_CAPABILITIES = ("listBuckets", "writeBuckets", "listKeys", "writeKeys", "deleteKeys")
 RETENTION_CAPABILITIES = ("readBucketRetentions", "writeBucketRetentions")
 
-ApplicationKey = dict[str, Any]  # as `omega.b2.worker` describes it
+ApplicationKey = dict[str, Any]  # as `omega.repository.b2.worker` describes it
 
 
 @dataclass(frozen=True)

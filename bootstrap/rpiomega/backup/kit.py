@@ -12,16 +12,16 @@ from typing import Any
 
 import segno
 
-from omega.core import formats
-from omega.core.errors import Failure
-from omega.core.git import query
-from omega.core.process import last_line
+from omega.backup import backup_kit
 from omega.repository import backup_disk, generations, recovery_kit
 from omega.repository.backup_disk import DiskLocation
+from omega.system import formats
+from omega.system.errors import Failure
+from omega.system.git import query
+from omega.system.process import last_line
 from rpiomega import __version__, paths
 from rpiomega.backup import phrase
 from rpiomega.errors import Refused
-from rpiomega.node import backup_kit
 from rpiomega.remote.ssh import Remote
 from rpiomega.revision import is_checkout
 

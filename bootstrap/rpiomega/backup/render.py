@@ -11,13 +11,13 @@ from typing import Any
 from rich.console import Console
 
 from omega.apps.records.placement_history import AppBackup
-from omega.core import rfc3339
-from rpiomega.health.finding import Finding
-from rpiomega.health.status.cells import backup_cells
-from rpiomega.health.terminal import print_findings
-from rpiomega.node.backup import BackupState
-from rpiomega.remote import terminal
-from rpiomega.remote.report import MAX_LISTED_NODES, age, aligned, count, size
+from omega.backup.status import BackupState
+from omega.system import rfc3339
+from rpiomega.backup.findings import backup_cells
+from rpiomega.output import terminal
+from rpiomega.output.finding import Finding
+from rpiomega.output.finding_list import print_findings
+from rpiomega.output.report import MAX_LISTED_NODES, age, aligned, count, size
 
 BACKUP_TIMER = "rpiomega-backup.timer"
 States = dict[str, BackupState]  # by node name; an unreachable node is missing

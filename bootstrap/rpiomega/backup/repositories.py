@@ -11,11 +11,11 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
-from omega.core.process import last_line
-from omega.core.service_data import within
 from omega.repository import backup_targets, generations
 from omega.repository.backup_disk import DiskLocation
 from omega.repository.snapshots import validated
+from omega.system.process import last_line
+from omega.system.service_data import within
 from rpiomega.backup import restic_program
 from rpiomega.backup.kit import Kit, aws_credentials
 from rpiomega.backup.targets import (

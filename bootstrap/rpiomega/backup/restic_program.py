@@ -10,10 +10,10 @@ import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
-from omega.core.errors import Failure
-from omega.core.process import last_line
 from omega.repository import restic_release
 from omega.repository.restic_release import NEWEST_TESTED, OLDEST, REQUIREMENT
+from omega.system.errors import Failure
+from omega.system.process import last_line
 from rpiomega import paths
 from rpiomega.errors import NodeError
 

@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from typing import Any
 
+from omega.agent.call import Call
+from omega.backup.jobs import FOLLOW_TIMEOUT, BackupFollowResult, BackupStart, follow_backup
+from omega.backup.status import UNITS
+from rpiomega.backup.findings import backup_hint, drill_hint, failure_cause
 from rpiomega.errors import NodeError
-from rpiomega.health.doctor.backup import backup_hint, drill_hint, failure_cause
-from rpiomega.node.backup import UNITS
-from rpiomega.node.steps.backup import FOLLOW_TIMEOUT, BackupFollowResult, BackupStart, follow_backup
-from rpiomega.node.steps.call import Call
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.node import Node
 

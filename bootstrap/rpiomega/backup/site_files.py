@@ -9,8 +9,8 @@ import os
 from collections.abc import Callable
 from pathlib import Path
 
-from omega.core import files
-from rpiomega.node.steps.formula import WIFI_SECRET
+from omega.board.formula.installation import WIFI_SECRET
+from omega.system import files
 from rpiomega.site import app_list, selection
 from rpiomega.site.document import APPS, IDENTITY, KNOWN_HOSTS, flatten, named_files, settings, with_values
 

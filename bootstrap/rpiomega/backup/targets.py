@@ -11,9 +11,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import ClassVar, Protocol
 
-from omega.core.errors import ClassifiedFailure
 from omega.repository import backup_disk, backup_targets, generations
 from omega.repository.backup_disk import DiskLocation
+from omega.system.errors import ClassifiedFailure
 from rpiomega.backup.account import kit_account
 from rpiomega.backup.discovery import newest_generation
 from rpiomega.backup.kit import Kit

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from rpiomega.commands import options
-from rpiomega.provision.accept import accept as accept_keys
-from rpiomega.remote import terminal
+from rpiomega.output import terminal
 from rpiomega.remote.session import Session
+from rpiomega.setup.accept import accept as accept_keys
 
 
 @options.command()

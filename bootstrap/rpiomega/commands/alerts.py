@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import click
 
-from rpiomega.actions.alerts import send_test_alert
 from rpiomega.commands import options
+from rpiomega.health.alerts import send_test_alert
 from rpiomega.remote.session import Session
 
 

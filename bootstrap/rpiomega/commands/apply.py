@@ -6,15 +6,16 @@ import time
 
 import click
 
-from rpiomega.actions import apply as action
-from rpiomega.actions import renumber, states
-from rpiomega.actions.first_up import FirstUp
-from rpiomega.cloud import inventory
+from omega.ingress.certificate import read_certificate
 from rpiomega.commands import options, rebuild
 from rpiomega.errors import BadInput
-from rpiomega.node.steps.certificate import read_certificate
+from rpiomega.remote import states
+from rpiomega.remote.cloud import inventory
 from rpiomega.remote.session import Session
+from rpiomega.repair import renumber
 from rpiomega.revision import ClusterVersions
+from rpiomega.setup import apply as action
+from rpiomega.setup.first_up import FirstUp
 
 
 @options.command()

@@ -11,20 +11,18 @@ from typing import Any
 
 import click
 
-from omega.core.errors import Failure
 from omega.plans import backups as app_backups
 from omega.repository.backup_disk import DiskLocation
-from rpiomega.actions import backup as backups
-from rpiomega.actions import backup_disk, master_archive, retired_repositories
-from rpiomega.actions import kit as kits
-from rpiomega.actions.deploy.cluster import SshCluster
-from rpiomega.backup import render
+from omega.system.errors import Failure
+from rpiomega.apps.cluster import SshCluster
+from rpiomega.backup import jobs as backups
+from rpiomega.backup import kit_commands, master_archive, render, retired_repositories, target_findings
 from rpiomega.backup.account import AdminKey
 from rpiomega.commands import options
 from rpiomega.errors import BadInput, ChecksFailed, on_interrupt
-from rpiomega.health.doctor import backup_targets
-from rpiomega.remote import report
+from rpiomega.output import report
 from rpiomega.remote.session import Session
+from rpiomega.setup import backup_disk
 
 QUERY_WAIT = 5.0  # seconds to wait for SSH: a dead node must not delay the result of the others
 
@@ -102,7 +100,7 @@ def status(session: Session, nodes: tuple[str, ...]) -> None:
     if session.as_json:
         click.echo(render.status_json(names, facts, findings))
     else:
-        session.say(f"backups: {backup_targets.summary(session.site, facts)}")
+        session.say(f"backups: {target_findings.summary(session.site, facts)}")
         render.print_status(session.console, names, facts, findings, named=names if nodes else ())
     if any(finding.severity == "error" for finding in findings):
         raise ChecksFailed
@@ -269,11 +267,11 @@ def kit(
     if check and (out or overwrite):
         raise click.UsageError("--check cannot be combined with --out or --overwrite")
     if check:
-        kits.check(session, check, disk)
+        kit_commands.check(session, check, disk)
     elif str(out) == "-":
-        click.echo(kits.render(session)[0], nl=False)
+        click.echo(kit_commands.render(session)[0], nl=False)
     else:
-        page, qr_code = kits.write(session, out, overwrite)
+        page, qr_code = kit_commands.write(session, out, overwrite)
         test = f"rpiomega backup kit --check {page}{session.site_option}"
         session.say(f"wrote {page} and {qr_code}", f"print them, then test them: {test}")
         session.say("then delete the files from this machine")
@@ -314,7 +312,7 @@ def past(session: Session, node: str, at: float, into: Path, kit: dict[str, Any]
     bucket. Changes nothing at B2. The folder is a restic repository; its password is the recovery phrase.
     """
     into = into.resolve()
-    copied = kits.download_repository(session, node, at, into, kit)
+    copied = kit_commands.download_repository(session, node, at, into, kit)
     session.say(f"{copied['files']} files, {copied['bytes']} bytes; {copied['later']} newer versions were left out")
     for config in sorted(into.rglob("config"), key=lambda path: len(path.parts)):  # one for each generation
         folder = report.printable(shlex.quote(str(config.parent)))

@@ -7,14 +7,15 @@ from typing import Any
 
 import click
 
-from omega.core.errors import Failure
+from omega.system.errors import Failure
 from rpiomega.commands import options
 from rpiomega.commands.cli import exit_code
 from rpiomega.errors import Stopped
-from rpiomega.provision.bootstrap import Bootstrap, Options
-from rpiomega.remote import report, sudo, terminal
+from rpiomega.output import report, terminal
+from rpiomega.remote import sudo
 from rpiomega.remote.bulk import Bulk
 from rpiomega.remote.session import Session
+from rpiomega.setup.bootstrap import Bootstrap, Options
 
 
 @options.command()

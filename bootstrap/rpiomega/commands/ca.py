@@ -7,9 +7,9 @@ from pathlib import Path
 
 import click
 
-from rpiomega.actions.ca import fetch_certificate
 from rpiomega.commands import options
 from rpiomega.remote.session import Session
+from rpiomega.setup.ca import fetch_certificate
 
 INSTRUCTIONS = """\
 Trust it on each device:

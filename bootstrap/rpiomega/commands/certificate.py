@@ -7,11 +7,11 @@ from typing import TextIO
 
 import click
 
-from omega.names.lego import PROVIDERS_URL, Credentials
-from rpiomega.actions.certificate import CertificateSetup
+from omega.ingress.lego import PROVIDERS_URL, Credentials
 from rpiomega.commands import options
 from rpiomega.errors import BadInput
 from rpiomega.remote.session import Session
+from rpiomega.setup.certificate import CertificateSetup
 from rpiomega.site import dns_providers, pending
 
 PROVIDERS = f"{', '.join(dns_providers.VARIABLES)}, or another code from {PROVIDERS_URL}"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from rpiomega.commands import options
-from rpiomega.remote import report
+from rpiomega.output import report
 from rpiomega.remote.session import Session
 from rpiomega.site import checks
 

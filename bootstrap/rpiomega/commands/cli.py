@@ -13,7 +13,7 @@ from typing import Any, NoReturn
 import click
 from click.shell_completion import CompletionItem
 
-from omega.core.errors import Failure
+from omega.system.errors import Failure
 from rpiomega.commands import other_words
 from rpiomega.errors import BadInput, ChecksFailed, NodesFailed, Stopped, UnknownNode, report_hint
 
@@ -173,7 +173,7 @@ def _failure(cause: str, hint: str, *context: str) -> Iterator[str]:
 
 
 def _exit(error: BaseException) -> NoReturn:
-    from rpiomega.remote import report  # it imports rich
+    from rpiomega.output import report  # it imports rich
 
     try:
         sys.stdout.flush()
@@ -245,7 +245,7 @@ class Commands(click.Group):
 
 def _print_version(context: click.Context, _parameter: click.Parameter, given: bool) -> None:
     if given:
-        from rpiomega.provision import version
+        from rpiomega import version
 
         click.echo(f"rpiomega {version.text()}")
         context.exit()

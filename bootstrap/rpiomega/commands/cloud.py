@@ -9,13 +9,13 @@ import time
 import click
 from rich.table import Table
 
-from rpiomega.actions import cloud as action
-from rpiomega.cloud import inventory as inventories
-from rpiomega.cloud.driver import PROVIDERS, Instance
 from rpiomega.commands import options
 from rpiomega.errors import BadInput, ChecksFailed, Refused
-from rpiomega.remote import report
+from rpiomega.output import report
+from rpiomega.remote.cloud import inventory as inventories
+from rpiomega.remote.cloud.driver import PROVIDERS, Instance
 from rpiomega.remote.session import Session
+from rpiomega.repair import cloud as action
 
 
 @click.group(cls=options.SectionedGroup)

@@ -8,9 +8,8 @@ from pathlib import Path
 
 import click
 
-from rpiomega.actions import dashboard_password
 from rpiomega.commands import options
-from rpiomega.health.dashboard import page, workstation
+from rpiomega.health.dashboard import dashboard_password, page, workstation
 from rpiomega.remote.session import Session
 
 

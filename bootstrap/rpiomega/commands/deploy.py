@@ -8,14 +8,16 @@ from typing import Any
 
 import click
 
-from omega.core import rfc3339
 from omega.plans.rollback import RollbackRequest
 from omega.plans.update import UpdateOptions
-from rpiomega.actions.deploy import lifecycle, listed, proxy, run
-from rpiomega.actions.deploy.app import DeployRequest
-from rpiomega.apps import compose
+from omega.system import rfc3339
+from rpiomega.apps import lifecycle
+from rpiomega.apps.deploy import listed, proxy, run
+from rpiomega.apps.deploy.app import DeployRequest
+from rpiomega.apps.project import compose
+from rpiomega.backup import jobs
 from rpiomega.commands import options
-from rpiomega.remote.report import aligned
+from rpiomega.output.report import aligned
 from rpiomega.remote.session import Session
 
 _no_backup = click.option("--no-backup", is_flag=True, help="Do not save the data first.")
@@ -136,7 +138,8 @@ def update(session: Session, names: tuple[str, ...], no_backup: bool, **given: A
     apps and stacks. If that version fails, the app returns to its previous image and data. A stack gets a backup of its
     nodes, and returns only to its images. --dry-run only lists what is outdated.
     """
-    lifecycle.update(session, names, UpdateOptions(with_backup=not no_backup, **given))
+    options = UpdateOptions(with_backup=not no_backup, **given)
+    lifecycle.update(session, names, options, lambda nodes: jobs.errors_of_backup(session, nodes))
 
 
 @options.command()

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import click
 
-from rpiomega.actions.bug_report.run import BugReport
 from rpiomega.commands import options
 from rpiomega.errors import ChecksFailed
+from rpiomega.health.bug_report.run import BugReport
 from rpiomega.health.doctor import report as render
 from rpiomega.health.doctor.run import Diagnosis, diagnose
 from rpiomega.remote.session import Session

@@ -6,8 +6,8 @@ from typing import Any
 
 import click
 
-from rpiomega.actions import export as action
 from rpiomega.commands import options
+from rpiomega.migrate import export as action
 from rpiomega.remote.session import Session
 
 

@@ -8,14 +8,14 @@ import sys
 import click
 import yaml
 
-from omega.apps.node.file_access import Owner
-from omega.core.file_stream import CopySummary
-from rpiomega.actions import app_files
+from omega.apps.data.file_access import Owner
+from omega.apps.data.file_stream import CopySummary
+from rpiomega.apps import app_files
 from rpiomega.apps.locations import AppPath, parse_owner
 from rpiomega.commands import options
 from rpiomega.commands.services import WAIT
 from rpiomega.errors import BadInput
-from rpiomega.remote import report
+from rpiomega.output import report
 from rpiomega.remote.session import Session
 
 EXAMPLE = "such as homeassistant:/config/configuration.yaml or paperless:./consume"

@@ -6,10 +6,10 @@ from typing import Any
 
 import click
 
-from rpiomega.actions.importing import run
-from rpiomega.actions.importing.examine import ImportRequest
 from rpiomega.commands import options
 from rpiomega.commands.deploy import proxy_option
+from rpiomega.migrate import importing
+from rpiomega.migrate.examine import ImportRequest
 from rpiomega.remote.session import Session
 
 
@@ -34,4 +34,4 @@ def import_projects(session: Session, node: str | None, **given: Any) -> None:
     The originals are only stopped. The projects' files are saved under apps/ in the site folder. After an interruption,
     run the same command again.
     """
-    run.import_projects(session, ImportRequest(node=session.select_one(node) if node else "", **given))
+    importing.import_projects(session, ImportRequest(node=session.select_one(node) if node else "", **given))

@@ -14,17 +14,18 @@ from typing import Any, TextIO
 import click
 from pydantic import TypeAdapter, ValidationError
 
-from omega.core import authorized_keys, files
+from omega.board import authorized_keys
+from omega.cluster.workload import Workload
 from omega.repository.backup_disk import DiskLocation
-from rpiomega.actions import backup_disk
+from omega.system import files
 from rpiomega.commands import certificate, options
 from rpiomega.errors import BadInput, NodeError
-from rpiomega.node.steps.workload import Workload
-from rpiomega.provision import admins, alert_setup, workload
-from rpiomega.provision.scan import hosts as local_network
-from rpiomega.provision.scan.run import SshLogin, scan
-from rpiomega.remote.report import printable
+from rpiomega.output.report import printable
+from rpiomega.remote import admins
 from rpiomega.remote.session import Session
+from rpiomega.setup import alert_setup, backup_disk, workload
+from rpiomega.setup.scan import hosts as local_network
+from rpiomega.setup.scan.run import SshLogin, scan
 from rpiomega.site import Site, SiteError, dns_providers, pending, selection, template
 from rpiomega.site.load import parse
 from rpiomega.site.pending import DiskChoice, DnsToken, PendingSetup

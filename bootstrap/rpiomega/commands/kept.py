@@ -6,10 +6,10 @@ from dataclasses import asdict
 
 import click
 
-from omega.core import rfc3339
-from rpiomega.actions import kept as action
+from omega.system import rfc3339
+from rpiomega.apps import kept as action
 from rpiomega.commands import options
-from rpiomega.remote.report import aligned
+from rpiomega.output.report import aligned
 from rpiomega.remote.session import Session
 
 

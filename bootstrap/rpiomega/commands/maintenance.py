@@ -7,10 +7,10 @@ from typing import Any
 import click
 from pydantic import TypeAdapter, ValidationError
 
-from rpiomega.actions import maintenance as action
 from rpiomega.commands import options
-from rpiomega.remote import report
+from rpiomega.output import report
 from rpiomega.remote.session import Session
+from rpiomega.repair import maintenance as action
 from rpiomega.site.values import Duration
 
 

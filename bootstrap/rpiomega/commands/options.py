@@ -25,8 +25,8 @@ from typing import Any, TypeVar
 import click
 from click.shell_completion import CompletionItem
 
-from omega.core.errors import Failure
 from omega.repository.backup_disk import DiskLocation
+from omega.system.errors import Failure
 from rpiomega.commands import compatibility
 from rpiomega.errors import BadInput, report_hint
 from rpiomega.remote.session import Session
@@ -271,12 +271,12 @@ class Moment(click.ParamType):  # type: ignore[type-arg]  # older releases of cl
 
     def convert(self, value: str | float, param: click.Parameter | None, ctx: click.Context | None) -> float:
         """Return the time in seconds since 1970."""
-        from rpiomega.backup import restore
+        from rpiomega.backup import restore_call
 
         if isinstance(value, float):
             return value
         try:
-            return restore.parse_time(value)
+            return restore_call.parse_time(value)
         except ValueError as error:
             self.fail(str(error), param, ctx)
 

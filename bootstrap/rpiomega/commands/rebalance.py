@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import click
 
-from rpiomega.actions import maintenance as action
 from rpiomega.commands import options
 from rpiomega.remote.session import Session
+from rpiomega.repair import maintenance as action
 
 
 @options.command()

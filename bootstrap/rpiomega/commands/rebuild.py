@@ -6,12 +6,12 @@ import time
 
 import click
 
-from rpiomega.actions import rebuild as action
-from rpiomega.actions import states
-from rpiomega.cloud import inventory
 from rpiomega.commands import options
 from rpiomega.errors import BadInput, ChecksFailed
+from rpiomega.remote import states
+from rpiomega.remote.cloud import inventory
 from rpiomega.remote.session import Session
+from rpiomega.repair import rebuild as action
 
 
 @options.command()

@@ -7,14 +7,14 @@ from collections.abc import Callable
 
 import click
 
-from rpiomega.actions.backup_access import KeyRevocation
-from rpiomega.actions.evict import GUIDE, evict
-from rpiomega.actions.remove import Removal, RemovalRequest, entry_in_site_file
 from rpiomega.backup.account import AdminKey
+from rpiomega.backup.backup_access import KeyRevocation
 from rpiomega.commands import options
 from rpiomega.errors import BadInput, about_node
 from rpiomega.remote.phases import run_phases
 from rpiomega.remote.session import Session
+from rpiomega.repair.evict import GUIDE, evict
+from rpiomega.repair.remove import Removal, RemovalRequest, entry_in_site_file
 from rpiomega.site.values import Name
 
 

@@ -6,10 +6,10 @@ from typing import Any
 
 import click
 
-from rpiomega.actions.replace.run import ReplaceRequest
-from rpiomega.actions.replace.run import replace as replace_node
 from rpiomega.commands import options
 from rpiomega.remote.session import Session
+from rpiomega.repair.replace import ReplaceRequest
+from rpiomega.repair.replace import replace as replace_node
 
 
 @options.command()

@@ -5,9 +5,9 @@ from __future__ import annotations
 import click
 from pydantic import ValidationError
 
-from rpiomega.actions import reset as reset_action
 from rpiomega.commands import options
 from rpiomega.remote.session import Session
+from rpiomega.repair import reset as reset_action
 from rpiomega.site import Site, SiteNode
 
 

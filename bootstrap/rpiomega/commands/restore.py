@@ -8,17 +8,17 @@ from typing import Any
 import click
 
 from omega.plans.restore import AppRestoreOptions
-from rpiomega.actions import app_files
-from rpiomega.actions import restore as action
-from rpiomega.actions.deploy.restore import allowed_paths, data_of_other_nodes, restore_app, select_file_backup
-from rpiomega.actions.restore_cluster import ClusterRestoreRequest, restore_cluster
+from rpiomega.apps import app_files
 from rpiomega.apps.locations import AppPath
-from rpiomega.backup import restore as restores
-from rpiomega.backup.restore import RestoreRequest
+from rpiomega.backup import restore as action
+from rpiomega.backup import restore_call
+from rpiomega.backup.restore_app import allowed_paths, data_of_other_nodes, restore_app, select_file_backup
+from rpiomega.backup.restore_call import RestoreRequest
 from rpiomega.commands import options
 from rpiomega.errors import ChecksFailed, NodesFailed
-from rpiomega.remote import report
+from rpiomega.output import report
 from rpiomega.remote.session import Session
+from rpiomega.repair.restore_cluster import ClusterRestoreRequest, restore_cluster
 
 
 @click.group(cls=options.SectionedGroup)
@@ -72,7 +72,7 @@ def file(session: Session, source: str, at: float, to: str) -> None:
             _restore_app_file(session, deployed, in_app, at, to)
         return
     try:
-        node, path = restores.parse_location(source)
+        node, path = restore_call.parse_location(source)
     except ValueError as error:
         raise click.UsageError(str(error)) from None
     _restore(session, node, RestoreRequest("file", path=path, to=to, at=at, dry_run=session.dry_run))
@@ -155,12 +155,12 @@ def _restore(session: Session, node: str, request: RestoreRequest) -> None:
     if session.as_json:
         options.print_json({"node": node, "result": result, "error": None})
     else:
-        session.say(*restores.describe(node, result))
-        if request.dry_run and (refusal := restores.refusal(request, result)):
+        session.say(*restore_call.describe(node, result))
+        if request.dry_run and (refusal := restore_call.refusal(request, result)):
             session.warn(f"{node}: without --dry-run this is refused: {refusal.message}", f"  next: {refusal.hint}")
         if not request.dry_run and not result.get("left"):
             session.say("the restore is complete")  # the lines above read the same as its preview
-    if restores.failures(result):
+    if restore_call.failures(result):
         raise ChecksFailed
 
 

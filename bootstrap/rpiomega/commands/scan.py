@@ -10,11 +10,11 @@ from rich.table import Table
 
 from rpiomega.commands import options
 from rpiomega.errors import ChecksFailed
-from rpiomega.provision.scan.hosts import wsl_hint
-from rpiomega.provision.scan.run import ScannedHost, SshLogin
-from rpiomega.provision.scan.run import scan as scan_networks
-from rpiomega.remote import report
+from rpiomega.output import report
 from rpiomega.remote.session import Session
+from rpiomega.setup.scan.hosts import wsl_hint
+from rpiomega.setup.scan.run import ScannedHost, SshLogin
+from rpiomega.setup.scan.run import scan as scan_networks
 from rpiomega.site import SiteError
 
 

@@ -11,12 +11,11 @@ from urllib.parse import urlsplit
 
 import click
 
-from rpiomega.actions import overview, services
-from rpiomega.actions.deploy import lifecycle
+from rpiomega.apps import lifecycle, overview, services
 from rpiomega.commands import options
 from rpiomega.errors import BadInput
-from rpiomega.remote import report
-from rpiomega.remote.report import aligned
+from rpiomega.output import report
+from rpiomega.output.report import aligned
 from rpiomega.remote.session import Session
 
 WAIT = 5  # seconds to wait for SSH

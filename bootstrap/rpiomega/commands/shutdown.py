@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import click
 
-from rpiomega.actions import shutdown as action
 from rpiomega.commands import options
 from rpiomega.errors import BadInput
 from rpiomega.remote.session import Session
+from rpiomega.repair import shutdown as action
 
 
 @options.command()

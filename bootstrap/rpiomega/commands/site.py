@@ -7,10 +7,10 @@ from pathlib import Path
 import click
 from rich.table import Table
 
-from rpiomega.actions.fetch_site import FetchRequest, fetch_changes, fetch_site
 from rpiomega.commands import options
-from rpiomega.remote import terminal
+from rpiomega.output import terminal
 from rpiomega.remote.session import Session
+from rpiomega.setup.fetch_site import FetchRequest, fetch_changes, fetch_site
 from rpiomega.site import load, pending, selection
 from rpiomega.site.selection import RegisteredSites
 

@@ -6,11 +6,11 @@ from dataclasses import asdict
 
 import click
 
-from rpiomega.actions import top as action
 from rpiomega.commands import options
 from rpiomega.errors import BadInput
-from rpiomega.health import top as render
-from rpiomega.remote import report
+from rpiomega.health.top import run as action
+from rpiomega.health.top import tables as render
+from rpiomega.output import report
 from rpiomega.remote.session import Session
 
 

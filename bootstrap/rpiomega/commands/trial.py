@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from rpiomega.actions import trial
+from rpiomega.apps import trial
 from rpiomega.commands import options
 from rpiomega.remote.session import Session
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import click
 
-from rpiomega.actions import upgrade as action
 from rpiomega.commands import options
 from rpiomega.remote.session import Session
+from rpiomega.repair import upgrade as action
 
 COMPONENTS = ("docker", "consul", "traefik", "b2", "os", "all")
 

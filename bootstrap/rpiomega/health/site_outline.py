@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import TYPE_CHECKING, Optional, Union
 
-from omega.core import schema
+from omega.system import schema
 from rpiomega.roles import Roles
 
 if TYPE_CHECKING:

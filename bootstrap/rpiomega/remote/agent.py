@@ -1,15 +1,15 @@
-"""Runs the agent (`rpiomega.node`) on a board over SSH: sends a job, and reads events. Used by `Node`.
+"""Runs the agent (`omega.agent`) on a board over SSH: sends a job, and reads events. Used by `Node`.
 
-The board caches the agent in memory (see `rpiomega.node.__main__`), and asks for the zipapp only if it lacks this
-version. The agent cannot come from the master's package (`omega.core.package`): it works before Salt exists and while
-Salt is broken, and must have the workstation's version. It stays for the command's next job: see `rpiomega.node.job`.
+The board caches the agent in memory (see `omega.agent.__main__`), and asks for the zipapp only if it lacks this
+version. The agent cannot come from the master's package (`omega.board.formula.package`): it works before Salt exists
+and while Salt is broken, and must have the workstation's version. It stays for the command's next job: see
+`omega.agent.job`.
 """
 
 from __future__ import annotations
 
 import functools
 import json
-import re
 import shlex
 import subprocess
 import time
@@ -18,18 +18,16 @@ from pathlib import Path
 from typing import Any
 
 import omega
-import rpiomega
-from omega.core import apt_rules, layout, package
-from omega.core.process import last_line
-from omega.core.rpc_functions import FUNCTIONS
+from omega.agent.job import NEXT
+from omega.agent.step import Step
+from omega.board.formula import package
+from omega.system import apt_rules, layout
+from omega.system.process import last_line
 from rpiomega.errors import NodeError, Stopped
-from rpiomega.node.job import NEXT
-from rpiomega.node.step import Step
 from rpiomega.remote import boundary
 from rpiomega.remote.boundary import Event
 from rpiomega.remote.ssh import COMMAND_TIMEOUT, Remote, SshError, classify
 
-OMEGA_IMPORT = re.compile(r"^ *from (omega[\w.]*) import (\([^)]*\)|.*)", re.MULTILINE)
 # Exit codes of the launcher, for errors before Python runs on the board.
 NO_SUDO, NO_PYTHON, NO_SPACE = 91, 92, 93
 # `launcher` prepends the uppercase variables. sudo clears the environment, so `env` sets it again.
@@ -82,38 +80,9 @@ def launcher(install: bool) -> str:
 
 @functools.cache
 def _sources() -> package.Files:
-    """Return the agent's files: `rpiomega.node`, the modules of the listed functions, and their imports."""
-    workstation = Path(rpiomega.__file__).parent
-    formula = package.read_tree(Path(omega.__file__).parent, "omega/", (".py",))
-    files = package.read_tree(workstation / "node", "rpiomega/node/", (".py",))
-    files["__main__.py"] = files["rpiomega/node/__main__.py"]
-    files["rpiomega/__init__.py"] = (workstation / "__init__.py").read_bytes()
-    modules = {function.rpartition(".")[0] for function in FUNCTIONS}
-    pending = [name for module in modules for name in _module_files(module)]
-    for source in files.values():
-        pending += _imported_files(source)
-    while pending:
-        name = pending.pop()
-        if name in formula and name not in files:
-            files[name] = formula[name]
-            pending += _imported_files(formula[name])
-    return dict(sorted(files.items()))
-
-
-def _imported_files(source: bytes) -> Iterator[str]:
-    """Yield the files that a module's imports from `omega` may load. Parsing the module would delay each command."""
-    for module, names in OMEGA_IMPORT.findall(source.decode()):
-        for name in re.findall(r"\w+", names):
-            yield from _module_files(f"{module}.{name}")
-
-
-def _module_files(module: str) -> Iterator[str]:
-    """Yield the files that a dotted name and its parents may be in."""
-    path = module.replace(".", "/")
-    while path:
-        yield f"{path}.py"
-        yield f"{path}/__init__.py"
-        path = path.rpartition("/")[0]
+    """Return the agent's files."""
+    files = package.read_tree(Path(omega.__file__).parent, "omega/", (".py",))
+    return {**files, "__main__.py": files["omega/agent/__main__.py"]}
 
 
 @functools.cache
@@ -123,7 +92,7 @@ def zipapp() -> bytes:
 
 
 def pipe(remote: Remote, job: dict[str, Any]) -> subprocess.Popen[bytes]:
-    """Start one end of a copy (`rpiomega.node.pipe` or `file_pipe`); return its process, which the caller ends."""
+    """Start one end of a copy (`omega.apps.migrate.pipe` or `file_pipe`); return its process, which the caller ends."""
     process = remote.start(launcher(install=False))
     assert process.stdout
     lines = iter(functools.partial(process.stdout.readline, boundary.MAX_EVENT_BYTES), b"")

@@ -2,7 +2,7 @@
 
 All output of a node is read with `Output`, which limits its size and duration. The agent's events then pass `parse` and
 `Protocol`, and results pass `decode`. Text is not changed here, because it may be a file name that has to be sent back:
-`rpiomega.remote.report` escapes it where it is printed or logged. docs/security.md has the threat model.
+`rpiomega.output.report` escapes it where it is printed or logged. docs/security.md has the threat model.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Annotated, Any
 
-from omega.core import schema
-from omega.core.schema import Keys, Matches, Name
+from omega.system import schema
+from omega.system.schema import Keys, Matches, Name
 from rpiomega.remote.ssh_errors import SshError
 
 Event = dict[str, Any]
@@ -32,7 +32,7 @@ MAX_DEPTH = 64
 MAX_NOTES = 1000  # of one job; notes are the only events that are kept in memory
 MAX_FAILED_STATES = 1000  # of one job; each is printed
 
-# Kind -> its keys. `rpiomega.node.job` and `rpiomega.node.steps.salt_call` send them; the launcher sends `upload`.
+# Kind -> its keys. `omega.agent.job` and `omega.agent.salt_call` send them; the launcher sends `upload`.
 EVENTS = {
     "upload": Keys({}),
     "ready": Keys({}),

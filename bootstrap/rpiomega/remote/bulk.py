@@ -1,6 +1,6 @@
 """Parallel work on nodes: a concurrency limit, a live table or plain lines, and a log file for each node.
 
-`rpiomega.actions.bug_report.history` reads the times and the failures from these logs.
+`rpiomega.health.bug_report.history` reads the times and the failures from these logs.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ from rich.live import Live
 from rich.table import Table
 from rich.text import Text
 
-from omega.core.files import private
+from omega.agent.job import BUG_HINT
+from omega.system.files import private
 from rpiomega.errors import NodeError, NodesFailed, Stopped
-from rpiomega.node.job import BUG_HINT
+from rpiomega.output.report import MAX_LISTED_NODES, count, escaped, node_list
 from rpiomega.remote import titles
-from rpiomega.remote.report import MAX_LISTED_NODES, count, escaped, node_list
 
 MAX_LOG_SIZE = 5_000_000  # bytes; a larger log is rotated to NAME.log.1
 HEARTBEAT_INTERVAL = 30  # seconds between progress lines when there is no live table

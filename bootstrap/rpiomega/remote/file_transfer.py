@@ -1,4 +1,4 @@
-"""Streams an app's files from and to its node (`rpiomega.node.file_pipe`). Raises NodeError for the node's failures."""
+"""Streams an app's files from and to its node (`file_pipe`). Raises NodeError for the node's failures."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from collections.abc import Iterable, Iterator
 from dataclasses import asdict
 from typing import IO, Any, cast
 
-from omega.apps.node.file_access import AppFile, WriteOptions
-from omega.core import file_stream
-from omega.core.file_stream import CopyError, CopySummary
-from omega.core.process import last_line
+from omega.apps.data import file_stream
+from omega.apps.data.file_access import AppFile, WriteOptions
+from omega.apps.data.file_pipe import STARTED, FileFailure, FileJob
+from omega.apps.data.file_stream import CopyError, CopySummary
+from omega.system.process import last_line
 from rpiomega.errors import NodeError, Refused, about_node
-from rpiomega.node.file_pipe import STARTED, FileFailure, FileJob
 from rpiomega.remote import agent, boundary
 from rpiomega.remote.ssh import Remote
 
@@ -25,7 +25,7 @@ MAX_SUMMARY = 1 << 20  # bytes
 
 @contextlib.contextmanager
 def download(remote: Remote, file: AppFile) -> Iterator[IO[bytes]]:
-    """Yield the untrusted stream of a file or directory; see `omega.core.file_stream`."""
+    """Yield the untrusted stream of a file or directory; see `omega.apps.data.file_stream`."""
     with _started(remote, FileJob(file)) as transfer:
         try:
             yield transfer.from_node

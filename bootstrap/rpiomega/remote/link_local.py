@@ -14,7 +14,7 @@ import socket
 import sys
 import time
 
-from omega.core import process
+from omega.system import process
 from rpiomega.remote import ssh_config
 from rpiomega.remote.known_hosts import Keys
 

@@ -9,12 +9,13 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, overload
 
-from omega.core import mask, rpc
+from omega.agent import rpc
+from omega.agent.board import Board
+from omega.agent.call import Call
+from omega.agent.salt_call import CallResult, SaltJob, SaltRequest
+from omega.agent.step import Step
+from omega.system import mask
 from rpiomega.errors import CallError, NodeError, about_node
-from rpiomega.node.board import Board
-from rpiomega.node.step import Step
-from rpiomega.node.steps.call import Call
-from rpiomega.node.steps.salt_call import CallResult, SaltJob, SaltRequest
 from rpiomega.remote import agent
 from rpiomega.remote.boundary import decode, invalid
 from rpiomega.remote.ssh import Remote, SshError
@@ -156,7 +157,7 @@ class Node:
     ) -> Any:
         """Call a Salt execution function on this node, in one SSH job.
 
-        The function reports `progress` and `note` events through `omega.core.job`. Its arguments and its return value
+        The function reports `progress` and `note` events through `omega.system.job`. Its arguments and its return value
         are in no event, log or job cache.
 
         :param function: ``module.function``
@@ -164,7 +165,7 @@ class Node:
         :param local: use ``salt-call --local``, which needs no master and has no pillar
         :param detach: run in a transient systemd unit, which continues after Ctrl-C or a lost connection. The call
             reconnects by itself, and an identical call reattaches while the unit runs. Otherwise
-            `omega.core.job.disconnected` tells the function, and after Ctrl-C the call waits until it returns.
+            `omega.system.job.disconnected` tells the function, and after Ctrl-C the call waits until it returns.
         :param timeout: seconds until the function is killed; 0: no limit
         :param cleanup: with `detach`, a function to run with ``--local`` after the job, also if the job was killed
         :param read_only: the function changes nothing, so after Ctrl-C the call does not wait for it

@@ -10,8 +10,8 @@ import time
 from collections.abc import Callable, Sequence
 from dataclasses import KW_ONLY, dataclass
 
+from rpiomega.output.report import node_list
 from rpiomega.remote.bulk import Row
-from rpiomega.remote.report import node_list
 from rpiomega.remote.session import Session
 
 RESUME = "Run the same command again to resume."

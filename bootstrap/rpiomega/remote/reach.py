@@ -1,7 +1,7 @@
 """Connects to a node and verifies its identity, because another machine may have taken its address.
 
 A node is reached at its `host`, or at its `address` once it has moved there. The machine at the address is accepted
-only if it presents the host key of `host`, or has this site's mark for the node (`rpiomega.node.mark`). All commands
+only if it presents the host key of `host`, or has this site's mark for the node (`omega.board.mark`). All commands
 connect through this module.
 """
 
@@ -14,11 +14,11 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
-from omega.core import layout
+from omega.board import mark as marks
+from omega.board.formula import formula_tree
+from omega.system import layout
 from rpiomega import revision
 from rpiomega.errors import Refused
-from rpiomega.node import formula_tree
-from rpiomega.node import mark as marks
 from rpiomega.remote import known_hosts, ssh_config
 from rpiomega.remote.ssh import Pool, Remote
 from rpiomega.remote.ssh_errors import SshError

@@ -1,4 +1,4 @@
-"""Connects rsync on the source node to rsync on the target node (`rpiomega.node.pipe`)."""
+"""Connects rsync on the source node to rsync on the target node (`omega.apps.migrate.pipe`)."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from collections.abc import Iterator
 from dataclasses import asdict
 from typing import cast
 
-from omega.apps.node.transfer.rsync import CopyPass
+from omega.agent.salt_call import RETRY_HINT
+from omega.apps.migrate.pipe import STARTED
+from omega.apps.migrate.rsync import CopyPass
 from rpiomega.errors import NodeError, Stopped
-from rpiomega.node.pipe import STARTED
-from rpiomega.node.steps.salt_call import RETRY_HINT
 from rpiomega.remote import agent, titles
 from rpiomega.remote.ssh import Remote, classify
 
@@ -34,7 +34,7 @@ class Peer:
         self._remote = remote
         self._node = node
         self._errors = b""
-        self._process = agent.pipe(remote, {"pipe": role, "pass": asdict(copy)})
+        self._process = agent.pipe(remote, {"pipe": {"role": role, "pass": asdict(copy)}})
         self.input = cast(io.BufferedWriter, self._process.stdin)
         self._stdout = cast(io.BufferedReader, self._process.stdout)
         self._error_reader = threading.Thread(target=self._read_errors, daemon=True)

@@ -17,10 +17,11 @@ from typing import TextIO, TypeVar
 
 from rich.console import Console
 
-from omega.core.errors import Failure
+from omega.system.errors import Failure
 from rpiomega import paths
 from rpiomega.errors import BadInput, Stopped, UnknownNode, about_node
-from rpiomega.remote import reach, report, terminal
+from rpiomega.output import report, terminal
+from rpiomega.remote import reach
 from rpiomega.remote.bulk import HEARTBEAT_INTERVAL, PROGRESS_INTERVAL, Bulk, Log, Row
 from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Pool, Settings, SshError

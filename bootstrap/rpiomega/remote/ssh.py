@@ -18,8 +18,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO, Any, NoReturn
 
-from omega.core.files import replacing
-from omega.core.polling import TimedOut, until
+from omega.system.files import replacing
+from omega.system.polling import TimedOut, until
 from rpiomega.errors import NodeError, Stopped
 from rpiomega.remote import boundary, ssh_config
 from rpiomega.remote.ssh_config import NO_MULTIPLEXING, Settings

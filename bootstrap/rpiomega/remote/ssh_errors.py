@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import shlex
 
-from omega.core.errors import ClassifiedFailure
+from omega.system.errors import ClassifiedFailure
 from rpiomega.errors import NodeError
 from rpiomega.remote.ssh_config import Settings
 

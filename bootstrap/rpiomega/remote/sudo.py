@@ -10,7 +10,7 @@ import sys
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 
-from omega.core.process import last_line
+from omega.system.process import last_line
 from rpiomega.errors import NodeError
 from rpiomega.remote import reach
 from rpiomega.remote.session import Session

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from omega.core import units
+from omega.system import units
 
 UNTITLED = "working"
 # A step, a listed function or a Salt function -> its title. One that is quick and changes nothing needs none.

@@ -6,15 +6,7 @@ from typing import Literal
 
 from pydantic import Field
 
-from rpiomega.site.values import (
-    AppAddress,
-    IngressName,
-    Name,
-    PermissionName,
-    ProjectPath,
-    Section,
-    UserVariable,
-)
+from rpiomega.site.values import AppAddress, IngressName, Name, PermissionName, ProjectPath, Section, UserVariable
 
 
 class ListedApp(Section):

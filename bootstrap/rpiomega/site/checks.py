@@ -10,7 +10,8 @@ import zoneinfo
 from collections.abc import Iterator
 from pathlib import Path
 
-from omega.core import authorized_keys, git
+from omega.board import authorized_keys
+from omega.system import git
 from rpiomega.site import checks_backup, checks_ingress, checks_remote, locks
 from rpiomega.site.errors import Problem
 from rpiomega.site.schema import Site

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from omega.core import layout
-from omega.core.service_data import within
+from omega.system import layout
+from omega.system.service_data import within
 from rpiomega.site.backup import Restic
 from rpiomega.site.errors import KeyPath, Problem
 from rpiomega.site.schema import Site

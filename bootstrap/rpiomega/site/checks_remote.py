@@ -5,7 +5,7 @@ from __future__ import annotations
 import ipaddress
 from collections.abc import Iterator, Mapping
 
-from omega.network import wireguard
+from omega.board.network import wireguard
 from rpiomega.site.errors import Problem
 from rpiomega.site.remote import Cloud
 from rpiomega.site.schema import Site, SiteNode

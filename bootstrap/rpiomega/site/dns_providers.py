@@ -7,8 +7,8 @@ import re
 
 from dotenv.parser import parse_stream
 
-from omega.core import input_limits
-from omega.names.lego import PROVIDERS_URL, Credentials
+from omega.ingress.lego import PROVIDERS_URL, Credentials
+from omega.system import input_limits
 from rpiomega.errors import BadInput
 
 # From lego's providers/dns/CODE/CODE.toml. Its other providers work too, with a file of variables.

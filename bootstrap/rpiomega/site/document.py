@@ -9,8 +9,8 @@ from typing import Any
 
 import yaml
 
-from omega.core import limited_yaml
-from omega.site import file as site_file
+from omega.board.site import file as site_file
+from omega.system import limited_yaml
 from rpiomega.site.errors import KeyPath, Problem
 
 TOP = "rpiomega"
@@ -127,7 +127,7 @@ class Document:
     """A parsed YAML file.
 
     :ivar data: the content as plain objects; None if there is a `problem`
-    :ivar problem: why the file cannot be used: it is empty, or `omega.site.file.parse` rejects it
+    :ivar problem: why the file cannot be used: it is empty, or `omega.board.site.file.parse` rejects it
     :ivar lines: key path -> line number
     :ivar unquoted: key path -> source text of each unquoted scalar
     """

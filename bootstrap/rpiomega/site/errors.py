@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Union
 
-from omega.core import mask
-from omega.core.errors import Failure, line
+from omega.system import mask
+from omega.system.errors import Failure, line
 
 KeyPath = tuple[Union[str, int], ...]
 

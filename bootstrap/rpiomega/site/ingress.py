@@ -6,17 +6,7 @@ from typing import Literal
 
 from pydantic import Field
 
-from rpiomega.site.values import (
-    AcmeServer,
-    Address,
-    DnsProvider,
-    Domain,
-    Email,
-    Image,
-    Section,
-    SourceNetwork,
-    Url,
-)
+from rpiomega.site.values import AcmeServer, Address, DnsProvider, Domain, Email, Image, Section, SourceNetwork, Url
 
 
 class Acme(Section):

@@ -1,6 +1,7 @@
 """The workstation's cache of the cloud nodes' instances, so that most commands need neither SDK nor credentials.
 
-The providers' tags are the record. `rpiomega.cloud.inventory` refreshes the cache, and rebuilds it if it is lost.
+The providers' tags are the record. `rpiomega.remote.cloud.inventory` refreshes the cache, and rebuilds it if it is
+lost.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import NamedTuple
 
-from omega.core import files
+from omega.system import files
 from rpiomega import paths
 from rpiomega.site.schema import Site
 

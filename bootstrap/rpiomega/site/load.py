@@ -11,9 +11,9 @@ from typing import Any
 
 from pydantic import ValidationError
 
-from omega.core import formats, input_limits, mask
-from omega.network.wireguard import tunnel_address
-from omega.site import file as site_file
+from omega.board.network.wireguard import tunnel_address
+from omega.board.site import file as site_file
+from omega.system import formats, input_limits, mask
 from rpiomega.site import checks
 from rpiomega.site.describe import describe
 from rpiomega.site.document import TOP, Document

@@ -50,7 +50,7 @@ class Replication(Section):
     """A btrfs pool on each manager, for the apps of `rpiomega deploy --replicate`. Experimental."""
 
     size: Size = Field("", description="Of each pool, such as `8G`; it can only grow. Empty: no replication.")
-    # With more, a single failed copy would exceed `omega.core.limits.COPY_AGE`, and prevent a failover.
+    # With more, a single failed copy would exceed `omega.system.limits.COPY_AGE`, and prevent a failover.
     interval: int = Field(60, ge=10, le=120, description="Seconds between two copies. Below 60, use SSDs, not cards.")
 
 

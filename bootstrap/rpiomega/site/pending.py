@@ -12,8 +12,8 @@ from pathlib import Path
 
 from pydantic import TypeAdapter
 
-from omega.core import files, formats
-from omega.names.lego import Credentials
+from omega.ingress.lego import Credentials
+from omega.system import files, formats
 from rpiomega import paths
 from rpiomega.errors import BadInput
 

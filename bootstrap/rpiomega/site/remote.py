@@ -6,7 +6,7 @@ from typing import Literal
 
 from pydantic import Field
 
-from omega.network import wireguard
+from omega.board.network import wireguard
 from rpiomega.site.values import InstanceType, Lifetime, OptionalSubnet, Region, Section, Zone
 
 SECONDS = {"m": 60, "h": 3600, "d": 86400}

@@ -6,10 +6,10 @@ import time
 from collections.abc import Collection, Mapping
 from pathlib import Path
 
-from omega.core import files
+from omega.board.formula import site_tree
+from omega.system import files
 from rpiomega import paths
 from rpiomega.errors import BadInput
-from rpiomega.node import site_tree
 
 STATE = ".rpiomega"  # beside the site file: what belongs to this copy of the site, and not into git
 

@@ -10,9 +10,9 @@ from ipaddress import IPv4Network
 
 from pydantic import Field, PrivateAttr
 
-from omega.core import formats, quorum
-from omega.monitoring import silence
-from omega.network import address_ranges
+from omega.board.network import address_ranges
+from omega.board.site.nodes import deputy
+from omega.system import formats, quorum
 from rpiomega.roles import Roles
 from rpiomega.site.apps import ListedApp
 from rpiomega.site.backup import Backup
@@ -124,7 +124,7 @@ class Site(Section, Roles[SiteNode]):
     def monitoring_deputy(self) -> str:
         """Return the name of the manager that sends an alert when the monitoring node fails, or ""."""
         managers = [node.name for node in self.managers]
-        return silence.deputy(self.monitoring_node, managers) if self.monitoring.receivers - {"heartbeat"} else ""
+        return deputy(self.monitoring_node, managers) if self.monitoring.receivers - {"heartbeat"} else ""
 
     @property
     def consul_servers(self) -> list[str]:

@@ -13,10 +13,10 @@ import re
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
-from omega.core import files, git
-from rpiomega.node import site_tree
-from rpiomega.node.site_tree import ABSENT
-from rpiomega.node.steps.site_files import SITE
+from omega.board.formula import site_tree
+from omega.board.formula.site_files import SITE
+from omega.board.formula.site_tree import ABSENT
+from omega.system import files, git
 from rpiomega.site import document, salt_folders
 
 Digests = Mapping[str, str]  # name -> digest, without the missing files

@@ -12,7 +12,7 @@ import re
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from omega.core import files, formats
+from omega.system import files, formats
 from rpiomega import paths
 from rpiomega.errors import BadInput
 

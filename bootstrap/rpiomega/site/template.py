@@ -9,7 +9,7 @@ from ipaddress import IPv4Address
 
 import yaml
 
-from omega.core import formats
+from omega.system import formats
 
 MANAGERS = 3  # the smallest number that tolerates a failure
 

@@ -7,8 +7,9 @@ from typing import Annotated, Any, Literal
 
 from pydantic import AfterValidator, BaseModel, ConfigDict
 
-from omega.core import authorized_keys, mask
-from omega.site import check
+from omega.board import authorized_keys
+from omega.board.site import check
+from omega.system import mask
 
 
 class Section(BaseModel):

@@ -17,7 +17,7 @@ from pathlib import Path
 
 import docker
 
-from omega.core.polling import until
+from omega.system.polling import until
 from rpiomega import paths
 from rpiomega_lab import engine, folders, state
 from rpiomega_lab.cloud import instances

@@ -9,7 +9,7 @@ set -u
 app=$1
 self=$(cat /proc/sys/kernel/random/uuid)
 owner=/host/run/rpiomega/apps/$app/supervisor
-program="chroot /host python3 -I /usr/local/lib/rpiomega/omega/run.py omega.apps.node.supervisor"
+program="chroot /host python3 -I /usr/local/lib/rpiomega/omega/run.py omega.apps.run.supervisor"
 
 stop() {
     # Swarm starts a new supervisor before it ends the old one, which then leaves the app alone.
@@ -21,7 +21,7 @@ stop() {
 }
 
 # HAProxy talks to the app and its clients. It is never root, and sees only /proxy: its configuration, and the node's
-# programs and libraries, which rpiomega.apps.ingress mounts there read-only.
+# programs and libraries, which rpiomega.apps.project.ingress mounts there read-only.
 proxy() {
     ln -sfn usr/lib /proxy/lib
     [ ! -d /lib64 ] || cp -RP /lib64/. /proxy/lib64  # on amd64: a link to the dynamic loader

@@ -3,7 +3,7 @@
 -- Traefik must notice a replaced task within 2 s, and can only poll, with a request for each service. So the action
 -- `await_change` holds the first request of a poll back while the swarm is quiet.
 local ENGINE = "unix@/run/docker.sock"
--- From omega.names.daemon. An update has no events between its start and its end, however long its pulls take.
+-- From omega.ingress.daemon. An update has no events between its start and its end, however long its pulls take.
 local UPDATING = "/run/rpiomega-names/updating"
 local MAX_WAIT = 10 -- seconds; the tasks of other nodes cause no events (moby#23827)
 local QUIET = 60 -- seconds after an event, in which its tasks start or stop

@@ -12,15 +12,15 @@ import dockerds
 import pytest
 from address_network import DAEMON, SERVER, ask, await_arp, holders, program, wait
 
-from omega.apps.node import lease
-from omega.apps.node.address.claims import AddressClaim
-from omega.core import files, layout
+from omega.apps.address.claims import AddressClaim
+from omega.apps.run import lease
+from omega.system import files, layout
 
 UDP = socket.SOCK_DGRAM
 HOST_NUMBERS = itertools.count(100)
 MONITOR = """
 import sys
-from omega.core import arp
+from omega.system import arp
 while True:
     arp.quick_probe("eth0", bytes([2] * 6), sys.argv[1:], 0.03)
 """

@@ -9,7 +9,7 @@ import pytest
 from address_network import DAEMON, SERVER, ask, holders, program, wait
 from app_project import Project
 
-from omega.apps.node.address import claims
+from omega.apps.address import claims
 
 pytestmark = pytest.mark.cluster
 UDP = socket.SOCK_DGRAM

@@ -10,8 +10,8 @@ import yaml
 from app_project import HEALTH_CHECK
 
 from omega.apps.records import record_store
-from omega.core import layout
 from omega.plans.endpoints import Endpoints
+from omega.system import layout
 
 pytestmark = pytest.mark.cluster
 READY = ": > /dev/shm/ready; trap 'exit 0' TERM; sleep infinity & wait"
@@ -96,8 +96,8 @@ def test_a_slow_first_start_is_not_killed(site, app):
 
 FIND_WEB_PORTS = """
 import sys
-from omega.apps import version
-from omega.apps.node import runtime, web_ports
+from omega.apps.model import version
+from omega.apps.run import runtime; from omega.apps.run import web_ports
 targets = [version.Forward("main", web_ports.ANY_PORT)]
 for found in web_ports.find(runtime.App(sys.argv[1]).installed(), targets, 60):
     print(found.scheme, found.port)

@@ -9,11 +9,11 @@ import app_site
 import pytest
 from app_project import Project
 
-from omega.apps import naming
-from omega.apps.node import placement
-from omega.core import dockerd
-from rpiomega.actions.deploy import app as app_deployment
-from rpiomega.actions.deploy import lock
+from omega.apps.model import naming
+from omega.apps.run import placement
+from omega.system import dockerd
+from rpiomega.apps import lock
+from rpiomega.apps.deploy import app as app_deployment
 from rpiomega.commands import cli
 from rpiomega.errors import Refused
 

@@ -6,8 +6,8 @@ import app_site
 import pytest
 from app_project import Project
 
-from omega.apps import naming
-from omega.core import layout, routes
+from omega.apps.model import naming
+from omega.system import layout, routes
 
 
 @pytest.fixture(scope="module")

@@ -10,17 +10,17 @@ import pytest
 from app_project import Project
 from app_stand_ins import add_video_before_the_stop
 
-from omega.apps.node import lease
-from omega.apps.version import AppVersion
-from omega.core import layout
+from omega.apps.model.version import AppVersion
+from omega.apps.run import lease
+from omega.system import layout
 
 # Fails once the app has stopped. The sender's sandbox has the app's folder at /data.
 FAILING_RSYNC = """#!/bin/sh
 [ "$(tail -n 1 /data/volumes/data/log)" != stop ] && exec /usr/local/bin/real-rsync "$@"
 """
 OPEN_INCOMING = """
-from omega.apps.node.checkpoints import store
-from omega.apps.trees import Tree
+from omega.apps.data import store
+from omega.apps.model.trees import Tree
 print(store.open_incoming("{app}", [Tree(path) for path in {paths}], "pi1").location)
 """
 

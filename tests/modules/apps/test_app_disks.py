@@ -12,7 +12,7 @@ pytestmark = pytest.mark.cluster
 # A stand-in for the unit rpiomega-requirements, with shorter intervals. It ends with its standard input.
 WATCHER = """
 import sys, threading
-from omega.apps.node import watcher
+from omega.apps.run import watcher
 watcher.INTERVAL = watcher.MAX_RETRY_INTERVAL = 0.5
 threading.Thread(target=watcher.main, daemon=True).start()
 sys.stdin.read()

@@ -1,4 +1,4 @@
-"""`cp`, `edit` and `config` with a real app. tests/unit/core/test_file_stream.py has races and hostile streams."""
+"""`cp`, `edit` and `config` with a real app. tests/unit/apps/test_file_stream.py has races and hostile streams."""
 
 import os
 
@@ -84,7 +84,7 @@ def test_the_old_text_is_kept_if_the_restart_fails(site, app, monkeypatch):
 
     app.host.path(f"{app.volume}/settings").write_text("working")
     monkeypatch.setenv("VISUAL", "echo broken >")
-    monkeypatch.setattr("rpiomega.actions.app_files._offer_restart", fail)
+    monkeypatch.setattr("rpiomega.apps.app_files._offer_restart", fail)
     output = site.rpiomega("edit", "docs:data/settings", "--yes", code=1).output
     (kept,) = paths.drafts().glob("*/settings")
     assert kept.read_text() == "working"

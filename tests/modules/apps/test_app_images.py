@@ -7,12 +7,12 @@ import pytest
 import tiny_registry
 from app_project import Project
 
-from omega.apps.node.images import images, registry, registry_errors
+from omega.apps.images import images, registry, registry_errors
 from omega.backup import container_config
-from omega.core import dockerd, layout
+from omega.system import dockerd, layout
 
 pytestmark = pytest.mark.cluster
-UPDATE_CHECK = f"cd {app_site.PROGRAMS} && python3 -m omega.apps.node.images.update_check"
+UPDATE_CHECK = f"cd {app_site.PROGRAMS} && python3 -m omega.apps.images.update_check"
 
 
 @pytest.fixture(scope="module")

@@ -8,8 +8,8 @@ import pytest
 import yaml
 from app_project import Project
 
-from rpiomega.actions.fetch_apps import fetch_apps
 from rpiomega.remote.session import Session
+from rpiomega.setup.fetch_apps import fetch_apps
 
 
 @pytest.fixture(scope="module")

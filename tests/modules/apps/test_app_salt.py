@@ -12,12 +12,12 @@ import pytest
 import yaml
 from app_project import Project
 
-from omega.apps.node import replicas
 from omega.apps.records import in_progress
-from omega.core import files
+from omega.apps.run import replicas
+from omega.cluster.secrets import pki
 from omega.master import channel
 from omega.master import cluster as master
-from omega.secrets import pki
+from omega.system import files
 
 PASSWORD = "hunter2"
 

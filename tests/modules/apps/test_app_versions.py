@@ -8,10 +8,10 @@ import app_site
 import pytest
 from app_project import Project
 
-from omega.apps.node.images.image_versions import OCI_VERSION
+from omega.apps.images.image_versions import OCI_VERSION
 from omega.apps.records import in_progress
-from omega.core import layout
-from omega.core.files import try_lock
+from omega.system import layout
+from omega.system.files import try_lock
 
 
 @pytest.fixture(scope="module")

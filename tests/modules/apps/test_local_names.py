@@ -14,12 +14,12 @@ from cryptography.hazmat.primitives import hashes, serialization
 from hypothesis import given
 from hypothesis import strategies as st
 
-from omega.core import arp
-from omega.names import certificates, daemon, mdns
-from omega.secrets import pki
-from omega.secrets.store import Store
-from rpiomega.actions.ca import fetch_certificate
+from omega.cluster.secrets import pki
+from omega.cluster.secrets.store import Store
+from omega.ingress import certificates, daemon, mdns
+from omega.system import arp
 from rpiomega.errors import Refused
+from rpiomega.setup.ca import fetch_certificate
 
 SITE = {
     "ingress": {"address": "10.0.0.20"},

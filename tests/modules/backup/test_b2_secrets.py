@@ -6,11 +6,11 @@ import pytest
 import yaml
 from salt.exceptions import SaltRenderError
 
-from omega.b2 import client, files
-from omega.core import files as core_files
-from omega.secrets import store
-from rpiomega.node.board import Board
-from rpiomega.node.steps.eviction import BlockNode
+from omega.agent.board import Board
+from omega.board.salt.eviction import BlockNode
+from omega.cluster.secrets import store
+from omega.repository.b2 import client, files
+from omega.system import files as core_files
 
 ROOT = pathlib.Path(__file__).resolve().parents[3]
 NODES = {

@@ -10,8 +10,8 @@ import tempfile
 
 import pytest
 
-from omega.b2 import files
-from omega.core import files as core_files
+from omega.repository.b2 import files
+from omega.system import files as core_files
 from rpiomega.backup.account import Account
 from rpiomega_lab.b2 import server as b2_server
 
@@ -196,7 +196,7 @@ def test_no_secret_is_in_an_argument_list_or_environment(run, service, person, t
 
     class Watched(plain):
         def __init__(self, arguments, **options):
-            if "b2/worker.py" in str(arguments):
+            if "repository/b2/worker.py" in str(arguments):
                 seen.append(str(arguments) + str(options["env"]))
             super().__init__(arguments, **options)
 

@@ -14,12 +14,12 @@ import restic_program
 from backup_master import client, init
 from click.testing import CliRunner
 
-from omega.core.errors import Failure
-from omega.core.polling import until_clear
+from omega.backup import backup_kit
 from omega.repository import errors, fingerprint, restic
+from omega.system.errors import Failure
+from omega.system.polling import until_clear
 from rpiomega.backup import kit, phrase
 from rpiomega.commands import cli
-from rpiomega.node import backup_kit
 from rpiomega.remote import reach
 from rpiomega_lab.b2 import server
 

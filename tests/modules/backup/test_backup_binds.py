@@ -16,13 +16,13 @@ from backup_site import entry
 from docker.types import Mount
 
 from omega.backup import save
-from omega.core.polling import until
+from omega.backup.restore import drill, swap
+from omega.backup.restore import file as restore_file
+from omega.backup.restore import node as restore_node
+from omega.backup.restore import volume as restore_volume
+from omega.backup.restore.common import RestoreOptions
 from omega.repository.errors import RestoreError
-from omega.restore import drill, swap
-from omega.restore import file as restore_file
-from omega.restore import node as restore_node
-from omega.restore import volume as restore_volume
-from omega.restore.common import RestoreOptions
+from omega.system.polling import until
 
 pytestmark = pytest.mark.cluster
 daemon = backup_site.daemon

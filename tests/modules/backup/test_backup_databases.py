@@ -10,11 +10,11 @@ import yaml
 from backup_site import entry
 from dockerds import missing
 
-from omega.core.polling import until
+from omega.backup.restore import drill
+from omega.backup.restore import volume as restore_volume
+from omega.backup.restore.common import RestoreOptions
 from omega.repository import restic
-from omega.restore import drill
-from omega.restore import volume as restore_volume
-from omega.restore.common import RestoreOptions
+from omega.system.polling import until
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(bool(missing()), reason=missing())]
 

@@ -17,27 +17,28 @@ import pytest
 import restic_program
 import restic_repository
 
-from omega.apps.node.checkpoints.backends import BackupSnapshot
-from omega.apps.node.checkpoints.model import BACKUP, Checkpoint
-from omega.apps.node.checkpoints.writers import Writers
-from omega.apps.node.runtime import App
-from omega.apps.trees import Tree
+from omega.apps.data.backends import BackupSnapshot
+from omega.apps.data.model import BACKUP, Checkpoint
+from omega.apps.data.writers import Writers
+from omega.apps.model.trees import Tree
+from omega.apps.run.runtime import App
 from omega.backup import history, repositories, retention, state
 from omega.backup.disk_retention import DiskRetention
-from omega.core import layout
+from omega.backup.restore import file as restore_file
+from omega.backup.restore.common import RestoreOptions
+from omega.backup.restore.drill import Drill
 from omega.repository import backup_disk, disk_health, recovery_kit, restic
 from omega.repository.backup_disk import DiskLocation
 from omega.repository.errors import ResticError
-from omega.restore import file as restore_file
-from omega.restore.common import RestoreOptions
-from omega.restore.drill import Drill
-from rpiomega.actions import backup as backups
-from rpiomega.actions import backup_access, master_archive, recovery, retired_repositories
+from omega.system import layout
+from rpiomega.backup import backup_access, master_archive, retired_repositories
+from rpiomega.backup import jobs as backups
 from rpiomega.backup import kit as kits
 from rpiomega.backup.archive import content
 from rpiomega.errors import NodeError, Refused
 from rpiomega.remote import reach
 from rpiomega.remote.session import Session
+from rpiomega.repair import recovery
 from rpiomega.site import load
 from rpiomega_lab.state import FAST_KEY_EXCHANGE
 

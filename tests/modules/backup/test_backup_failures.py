@@ -10,9 +10,9 @@ from backup_site import Node
 from omega.backup import dump, progress, save, state
 from omega.backup import run as backup_run
 from omega.backup.groups import BackupGroup, BackupPlan
+from omega.backup.restore.drill import Drill
 from omega.repository.backup_state import backup_failed, drill_failed, missed_disk
 from omega.repository.errors import ResticError
-from omega.restore.drill import Drill
 
 daemon, node = backup_site.daemon, backup_site.node
 

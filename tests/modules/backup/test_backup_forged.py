@@ -15,10 +15,10 @@ from backup_repository import restore_fails
 from dockerds import missing
 
 from omega.backup import retention
+from omega.backup.restore import drill, fetch
+from omega.backup.restore import node as restore_node
+from omega.backup.restore.common import RestoreOptions
 from omega.repository import manifest, restic
-from omega.restore import drill, fetch
-from omega.restore import node as restore_node
-from omega.restore.common import RestoreOptions
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="restores run as root")
 daemon, node, bare = backup_site.daemon, backup_site.node, backup_site.bare

@@ -12,27 +12,25 @@ import restic_repository
 from backup_master import client, init, refusal
 from click.testing import CliRunner
 
+from omega.agent.board import Board
 from omega.backup import config_files, history, repositories, state
+from omega.backup import status as backup_facts
+from omega.backup.restore import file as restore_file
+from omega.backup.restore.common import RestoreOptions
 from omega.backup.settings import BackupDirs
-from omega.core import layout
+from omega.cluster.secrets.store import Store
 from omega.repository import restic
-from omega.restore import file as restore_file
-from omega.restore.common import RestoreOptions
-from omega.secrets.store import Store
-from rpiomega.actions import backup as backups
-from rpiomega.actions import kit as kit_actions
-from rpiomega.actions import retired_repositories
-from rpiomega.actions.backup_access import KeyRevocation, lend_access
-from rpiomega.actions.remove import Removal
-from rpiomega.backup import kit
+from omega.system import layout
+from rpiomega.backup import jobs as backups
+from rpiomega.backup import kit, kit_commands, retired_repositories
 from rpiomega.backup.account import format_key_file
+from rpiomega.backup.backup_access import KeyRevocation, lend_access
 from rpiomega.backup.repositories import Repositories
 from rpiomega.commands import cli
 from rpiomega.errors import Refused
-from rpiomega.node import backup as backup_facts
-from rpiomega.node.board import Board
 from rpiomega.remote import reach
 from rpiomega.remote.session import Session
+from rpiomega.repair.remove import Removal
 from rpiomega_lab.b2 import server
 
 pytestmark = pytest.mark.cluster
@@ -392,7 +390,7 @@ def test_delete_needs_force_for_a_removed_node_and_leaves_locked_files_to_the_li
     cluster.service.control("clock", offset=31 * 86400)
     cluster.service.control("lifecycle")
     assert retired_repositories.sizes(cluster.session) == {}
-    kit_actions.check(cluster.session, cluster.kit())
+    kit_commands.check(cluster.session, cluster.kit())
 
 
 @pytest.mark.long

@@ -10,12 +10,12 @@ import pytest
 from backup_master import init, refusal
 from click.testing import CliRunner
 
-from omega.b2.client import B2Error
+from omega.backup import backup_kit
+from omega.backup.backup_secrets import BackupSecrets
+from omega.repository.b2.client import B2Error
 from rpiomega.backup.init import BackupSetup
 from rpiomega.commands import cli
 from rpiomega.errors import NodeError, Refused
-from rpiomega.node import backup_kit
-from rpiomega.node.steps.backup_secrets import BackupSecrets
 from rpiomega.remote import reach
 from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import SshError

@@ -8,8 +8,8 @@ from backup_site import Node, entry
 from dockerds import Dockerds, Unsupported, missing
 
 from omega.backup import plan
-from omega.consul import snapshot
-from omega.restore import drill
+from omega.backup.restore import drill
+from omega.cluster.consul import snapshot
 
 
 @pytest.fixture

@@ -16,28 +16,28 @@ import restic_repository
 from docker.types import Mount
 from simulated_docker import version_of
 
-from omega.apps import naming
-from omega.apps.node import lease, replicas
-from omega.apps.node.file_access import AppFile
-from omega.apps.node.runtime import App
+from omega.apps.data.file_access import AppFile
+from omega.apps.model import naming
+from omega.apps.model.trees import Tree
+from omega.apps.model.version import AppVersion
 from omega.apps.records import record_store
 from omega.apps.records.placement_history import MANAGERS
 from omega.apps.records.record_store import AppRecord
-from omega.apps.trees import Tree
-from omega.apps.version import AppVersion
+from omega.apps.run import lease, replicas
+from omega.apps.run.runtime import App
 from omega.backup import history, retention, save
 from omega.backup.app_catalog import AppCatalog
 from omega.backup.disk_retention import DiskRetention
 from omega.backup.facts import Volume
-from omega.core import files, layout
+from omega.backup.restore import fetch, transfer
+from omega.backup.restore.common import RestoreOptions
+from omega.backup.restore.file import restore_app_file
+from omega.backup.restore.node import NodeRestore
+from omega.backup.restore.staging import Staging
 from omega.repository import backup_targets, catalog, restic
 from omega.repository.generations import GenerationRecord, NodeGenerations
 from omega.repository.snapshots import TRANSFER_HOST
-from omega.restore import fetch, transfer
-from omega.restore.common import RestoreOptions
-from omega.restore.file import restore_app_file
-from omega.restore.node import NodeRestore
-from omega.restore.staging import Staging
+from omega.system import files, layout
 
 daemon = backup_site.daemon
 FOLDER = naming.folder_of("shop")

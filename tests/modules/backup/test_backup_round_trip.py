@@ -2,9 +2,9 @@
 
 import backup_site
 
-from omega.restore import drill
-from omega.restore import volume as restore_volume
-from omega.restore.common import RestoreOptions
+from omega.backup.restore import drill
+from omega.backup.restore import volume as restore_volume
+from omega.backup.restore.common import RestoreOptions
 
 daemon, node = backup_site.daemon, backup_site.node
 

@@ -307,7 +307,7 @@ def test_a_container_unpaused_during_the_backup_fails_the_group(node, monkeypatc
 
 
 def wait_for(condition, timeout=30.0):
-    from omega.core.polling import until
+    from omega.system.polling import until
 
     return until(condition, timeout, pause=0.02)
 

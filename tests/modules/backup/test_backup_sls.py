@@ -11,7 +11,7 @@ import pytest
 import salt.loader
 from backup_pillar import NODES, SECRETS, pillar_of
 
-from rpiomega.actions.recovery import RESTORE_STATES
+from rpiomega.repair.recovery import RESTORE_STATES
 
 ROOT = pathlib.Path(__file__).resolve().parents[3]
 FILES = ROOT / "salt/backup/files"

@@ -15,9 +15,9 @@ import restic_repository
 from backup_pillar import SECRETS, SETTINGS, SITE, pillar_of, restic, save, snapshots
 from salt.exceptions import CommandExecutionError
 
-from omega.core import polling
 from omega.repository import errors
 from omega.repository import restic as restic_module
+from omega.system import polling
 
 pytestmark = pytest.mark.cluster
 

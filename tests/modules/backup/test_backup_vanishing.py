@@ -7,9 +7,9 @@ import pytest
 from backup_site import Node
 
 from omega.backup import save
+from omega.backup.restore.drill import Drill
 from omega.repository import restic
 from omega.repository.errors import ResticError
-from omega.restore.drill import Drill
 
 VANISHED = "incomplete metadata for /data/f: xattr.list /data/f: no such file or directory"  # from restic 0.18.0
 

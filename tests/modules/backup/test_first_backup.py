@@ -8,14 +8,14 @@ import backup_site
 import pytest
 from dockerds import missing
 
-from omega.apps import naming
-from omega.apps.node.runtime import App
+from omega.apps.model import naming
+from omega.apps.run.runtime import App
 from omega.backup import first_backup, lock, save
-from omega.core import clock, layout, polling
+from omega.backup.restore import drill
+from omega.backup.restore.node import select_run
 from omega.repository import backup_requests, catalog, manifest
 from omega.repository.backup_requests import BackupRequest
-from omega.restore import drill
-from omega.restore.node import select_run
+from omega.system import clock, layout, polling
 
 pytestmark = pytest.mark.skipif(bool(missing()), reason=missing())
 

@@ -20,13 +20,12 @@ from urllib.parse import quote_plus
 import pytest
 from cryptography import x509
 
-from omega.core import files, layout, polling
-from omega.names import acme, lego_release
-from omega.names.lego import AcmeError, AcmeSettings
-from rpiomega.node.board import Board
-from rpiomega.node.errors import StepError
-from rpiomega.node.steps import certificate
-from rpiomega.node.steps.call import Call
+from omega.agent.board import Board
+from omega.agent.call import Call
+from omega.agent.errors import StepError
+from omega.ingress import acme, certificate, lego_release
+from omega.ingress.lego import AcmeError, AcmeSettings
+from omega.system import files, layout, polling
 
 pytestmark = pytest.mark.cluster
 HOST = "127.62.0.1"  # an address of its own, because a resolver needs port 53

@@ -18,10 +18,11 @@ import formula_minion
 import pytest
 import salt.loader
 
-from omega.core import revisions, routes
-from omega.core.polling import until
-from omega.names.daemon import fallback_routers
-from omega.swarm.stack.routing import Routing
+from omega.board.formula import revisions
+from omega.ingress.daemon import fallback_routers
+from omega.stacks.routing import Routing
+from omega.system import routes
+from omega.system.polling import until
 from rpiomega_lab import ingress
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces need root")

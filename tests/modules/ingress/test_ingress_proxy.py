@@ -13,8 +13,8 @@ from urllib.parse import parse_qs, urlsplit
 import jinja2
 import pytest
 
-from omega.core import local_api, polling
-from omega.names import daemon
+from omega.ingress import daemon
+from omega.system import local_api, polling
 
 FILES = Path(__file__).parents[3] / "salt/ingress/files"
 TIMEOUT = 8  # seconds; less than the proxy's longest wait

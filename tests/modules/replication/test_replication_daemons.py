@@ -10,11 +10,11 @@ import pytest
 from fake_app import LAST_WRITE
 from replication_site import Site, wait
 
-from omega.apps import naming
-from omega.apps.node.replicas import AUTO, MANUAL, ReplicationError
-from omega.core import layout
+from omega.apps.model import naming
+from omega.apps.run.replicas import AUTO, MANUAL, ReplicationError
+from omega.cluster.secrets import pki
 from omega.replication.protocol import Timing
-from omega.secrets import pki
+from omega.system import layout
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="root is needed for mounts")
 TIMING = Timing()

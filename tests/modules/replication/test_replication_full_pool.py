@@ -8,9 +8,9 @@ import fake_app
 import pytest
 from replication_site import Site, wait
 
-from omega.apps import naming
-from omega.apps.node.replicas import AUTO, ReplicationError
-from omega.core import files, layout
+from omega.apps.model import naming
+from omega.apps.run.replicas import AUTO, ReplicationError
+from omega.system import files, layout
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="root is needed for mounts")
 NEIGHBOUR = "neighbour"

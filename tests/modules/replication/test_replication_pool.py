@@ -9,16 +9,16 @@ import time
 
 import pytest
 
-from omega.apps.node import replicas
-from omega.apps.node.checkpoints import scope, store
-from omega.apps.node.checkpoints.model import FAILED, POOL, UPDATE
-from omega.apps.node.replicas import ReplicationError
-from omega.apps.node.runtime import App
-from omega.apps.trees import Tree
-from omega.core import layout
+from omega.apps.data import scope, store
+from omega.apps.data.model import FAILED, POOL, UPDATE
+from omega.apps.model.trees import Tree
+from omega.apps.run import replicas
+from omega.apps.run.replicas import ReplicationError
+from omega.apps.run.runtime import App
 from omega.replication import pool
 from omega.replication.pool import AppPool
 from omega.replication.space import Change
+from omega.system import layout
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="root is needed for mounts")
 

@@ -6,8 +6,8 @@ import fake_app
 import pytest
 from replication_site import Site, wait
 
-from omega.apps.node.replicas import AUTO
-from omega.core import local_api
+from omega.apps.run.replicas import AUTO
+from omega.system import local_api
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="root is needed for mounts")
 

@@ -7,8 +7,8 @@ import pytest
 from fake_app import APP
 from replication_site import Site, wait
 
-from omega.apps.node import lease, replicas
-from omega.apps.node.replicas import AUTO
+from omega.apps.run import lease, replicas
+from omega.apps.run.replicas import AUTO
 from omega.replication.protocol import Timing
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="root is needed for mounts")

@@ -12,7 +12,7 @@ import threading
 
 import pytest
 
-from omega.core import apt_sources, openpgp
+from omega.system import apt_sources, openpgp
 
 pytestmark = pytest.mark.cluster
 

@@ -17,7 +17,7 @@ SYSCTL = "/lib/systemd/systemd-sysctl"
 # Arguments: INTERFACE ADDRESS... It prints the addresses that answer.
 PROBE = """
 import sys
-from omega.core import arp
+from omega.system import arp
 print(*arp.quick_probe(sys.argv[1], bytes([2, 0, 0, 0, 0, 1]), sys.argv[2:], 0.3))
 """
 

@@ -6,11 +6,11 @@ import formula_minion
 import pytest
 import salt.loader
 
-from omega.apps.node import saved_routes
-from omega.names.lego import AcmeSettings
-from rpiomega.actions.reset import state_files
-from rpiomega.node.board import Board
-from rpiomega.node.steps.reset import LOCAL_CONFIG, StageStates
+from omega.agent.board import Board
+from omega.apps.run import saved_routes
+from omega.cluster.reset import LOCAL_CONFIG, StageStates
+from omega.ingress.lego import AcmeSettings
+from rpiomega.repair.reset import state_files
 
 NAMES = sorted(path.parent.name for path in formula_minion.ROOT.glob("salt/*/clean.sls"))
 SITE = {

@@ -7,10 +7,10 @@ import image_archives
 import pytest
 import tiny_image
 
-from omega.core import layout
-from omega.core.polling import until
-from omega.docker import containers as docker_containers
-from omega.docker import engine as docker_engine
+from omega.board.docker import containers as docker_containers
+from omega.board.docker import engine as docker_engine
+from omega.system import layout
+from omega.system.polling import until
 
 docker = pytest.importorskip("docker")
 

@@ -19,8 +19,8 @@ import salt.config
 import salt.loader
 from public_keys import public_key
 
-from omega.core import security_updates
-from omega.network import address_ranges, wireguard
+from omega.board import security_updates
+from omega.board.network import address_ranges, wireguard
 
 ROOT = pathlib.Path(__file__).resolve().parents[3]
 NODES = {

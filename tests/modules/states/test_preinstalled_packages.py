@@ -9,7 +9,7 @@ import pytest
 import salt.loader
 import yaml
 
-from rpiomega.provision import packages
+from rpiomega.setup import packages
 from rpiomega.site.load import parse
 
 NODES = {

@@ -6,11 +6,11 @@ import subprocess
 
 import pytest
 
-from omega.core import apt_sources
-from omega.secrets import pki
+from omega.agent.board import Board
+from omega.cluster.secrets import pki
+from omega.health.facts import storage
+from omega.system import apt_sources
 from rpiomega.health.doctor import storage as findings
-from rpiomega.node.board import Board
-from rpiomega.node.doctor import storage
 
 pytestmark = pytest.mark.cluster
 

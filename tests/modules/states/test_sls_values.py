@@ -8,7 +8,7 @@ import salt.config
 import salt.loader
 import salt.template
 
-from omega.site import check
+from omega.board.site import check
 
 ROOT = Path(__file__).resolve().parents[3]
 SCHEMA = json.loads((ROOT / "_pillar/site_schema.json").read_text())

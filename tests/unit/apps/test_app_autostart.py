@@ -9,10 +9,12 @@ from types import SimpleNamespace
 import pytest
 from simulated_docker import SimulatedNode, version_of
 
-from omega.apps import naming
-from omega.apps.node import assignment, autostart, control, departure, journal, recovery, release, supervisor, watcher
-from omega.apps.node.release import ReleaseOptions
-from omega.core import consul_agent, dockerd, files, layout, local_api, revisions
+from omega.apps.migrate import departure
+from omega.apps.model import naming
+from omega.apps.run import assignment, autostart, control, journal, recovery, release, supervisor, watcher
+from omega.apps.run.release import ReleaseOptions
+from omega.board.formula import revisions
+from omega.system import consul_agent, dockerd, files, layout, local_api
 
 LATE = 3 * autostart.GRACE_PERIOD
 
@@ -244,8 +246,8 @@ def test_the_program_can_ask_its_peers_for_as_long_as_an_app_needs_it():
     """In a process of its own: Python starts no pool of threads after the main thread has ended."""
     script = """
 import threading
-from omega.apps.node import autostart, runtime
-from omega.core import revisions
+from omega.apps.run import autostart; from omega.apps.run import runtime
+from omega.board.formula import revisions
 
 def look_after(_app):
     threading.main_thread().join(0.5)

@@ -15,21 +15,22 @@ import restic_program
 import restic_repository
 from simulated_docker import SimulatedNode, install, version_of
 
-from omega.apps import naming, ownership, shadow_upload
-from omega.apps.node import control, file_servers, journal, kept, recovery, release, storage, supervisor
-from omega.apps.node.checkpoints import backends, model, proposals, scope, store
-from omega.apps.node.checkpoints.model import BACKUP, COPY, DISPLACED, FAILED, LIFETIME, ROLLBACK, UPDATE
-from omega.apps.node.release import ReleaseOptions
-from omega.apps.node.runtime import App, AppError
-from omega.apps.node.transfer import rsync
+from omega.agent import rpc
+from omega.apps.data import backends, file_servers, kept, model, proposals, scope, shadow_upload, storage, store
+from omega.apps.data.model import BACKUP, COPY, DISPLACED, FAILED, LIFETIME, ROLLBACK, UPDATE
+from omega.apps.migrate import rsync
+from omega.apps.model import naming, ownership
+from omega.apps.run import control, journal, recovery, release, supervisor
+from omega.apps.run.release import ReleaseOptions
+from omega.apps.run.runtime import App, AppError
 from omega.backup import releases, retention
 from omega.backup.groups import BackupGroup
-from omega.core import files, job, layout, rpc, service_data
-from omega.core.errors import Cancelled, Failure
+from omega.health.facts.storage import FileSystem
 from omega.repository import restic
 from omega.repository.catalog import CHECKPOINT_TAG, DELETED_TAG, EXPIRING_TAG, PRECOPY_TAG
+from omega.system import files, job, layout, service_data
+from omega.system.errors import Cancelled, Failure
 from rpiomega.health.doctor import storage as findings
-from rpiomega.node.doctor.storage import FileSystem
 
 REAL_RUN = App.run
 

@@ -11,14 +11,14 @@ from simulated_docker import version_of
 from test_app_checkpoints import activate, create_node, kept_of, set_up_backups, update
 from test_app_node import with_upload
 
-from omega.apps import naming
-from omega.apps.node import preflight, release, storage
-from omega.apps.node.checkpoints import aside, proposals
-from omega.apps.node.checkpoints.model import BACKUP, COPY, DISPLACED
-from omega.apps.node.release import ReleaseOptions
-from omega.apps.node.transfer import directory
-from omega.core import dockerd, files, layout, mounts, service_data
-from omega.core.errors import Failure
+from omega.apps.data import aside, proposals, storage
+from omega.apps.data.model import BACKUP, COPY, DISPLACED
+from omega.apps.migrate import directory
+from omega.apps.model import naming
+from omega.apps.run import preflight, release
+from omega.apps.run.release import ReleaseOptions
+from omega.system import dockerd, files, layout, mounts, service_data
+from omega.system.errors import Failure
 
 
 @pytest.fixture
@@ -46,7 +46,7 @@ def test_a_tree_with_a_real_bind_mount_is_not_removed(tmp_path, point):
     other = add_film(tmp_path / "tree")
     (tmp_path / point).mkdir(parents=True, exist_ok=True)
     (tmp_path / "link").symlink_to(tmp_path)
-    program = f"from omega.core import files; files.remove_tree('{tmp_path}/link/tree')"
+    program = f"from omega.system import files; files.remove_tree('{tmp_path}/link/tree')"
     script = 'mount --bind "$1" "$2" && "$3" -c "$4"'
     arguments = [film.parent, tmp_path / point, sys.executable, program]
     command = ["unshare", "--map-root-user", "--mount", "sh", "-c", script, "sh", *arguments]

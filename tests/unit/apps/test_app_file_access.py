@@ -6,13 +6,13 @@ import shutil
 import pytest
 from simulated_docker import SimulatedNode, version_of
 
-from omega.apps import mounts, naming
-from omega.apps.node import file_access
-from omega.apps.node.file_access import AppFile, Owner, WriteOptions
+from omega.apps.data import file_access, file_stream
+from omega.apps.data.file_access import AppFile, Owner, WriteOptions
+from omega.apps.data.file_stream import FILE, Header
+from omega.apps.model import mounts, naming
 from omega.apps.records.record_store import AppRecord
-from omega.core import file_stream, files
-from omega.core.errors import BadInput, Failure, Refused
-from omega.core.file_stream import FILE, Header
+from omega.system import files
+from omega.system.errors import BadInput, Failure, Refused
 from rpiomega.apps import locations
 
 FOLDER = naming.folder_of("shop")

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 from simulated_docker import SimulatedNode
 
-from omega.apps.node.checkpoints import backends, store
-from omega.apps.node.runtime import App
+from omega.apps.data import backends, store
+from omega.apps.run.runtime import App
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="root is needed for mounts")
 

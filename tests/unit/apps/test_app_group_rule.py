@@ -3,13 +3,13 @@
 import pytest
 from simulated_apps import ADDRESSES, bind, record_of, version_of
 
-from omega.apps import groups
-from omega.apps.node.placement import Placement, SwarmListing
-from omega.apps.node.preflight import NodeReport
-from omega.apps.node.replicas import AUTO
-from omega.core.errors import Refused
+from omega.apps.model import groups
+from omega.apps.run.placement import Placement, SwarmListing
+from omega.apps.run.preflight import NodeReport
+from omega.apps.run.replicas import AUTO
 from omega.plans.cluster import SiteFacts
 from omega.plans.deploy import beside_neighbours, check_neighbours, find_neighbours
+from omega.system.errors import Refused
 
 SITE = SiteFacts(ADDRESSES, managers=["m"], remote=["cloud"])
 MEDIA = bind("/srv/media")

@@ -6,10 +6,10 @@ tests/modules/apps/test_app_images.py has a real engine.
 
 import pytest
 
-from omega.apps.node.images import registry_errors as errors
-from omega.apps.node.images import tags
-from omega.apps.version import AppVersion
-from omega.swarm.stack import hints
+from omega.apps.images import registry_errors as errors
+from omega.apps.images import tags
+from omega.apps.model.version import AppVersion
+from omega.cluster.swarm import hints
 
 GET = 'Get "https://ghcr.io/v2/": '
 RESOLVE = 'failed to resolve reference "ghcr.io/me/timeout:1": '

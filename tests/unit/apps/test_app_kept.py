@@ -8,14 +8,15 @@ import pytest
 from simulated_docker import version_of
 from test_app_checkpoints import activate, create_node, fail, kept_of, set_up_backups, update
 
-from omega.apps.node import control, departure, kept, release, supervisor
-from omega.apps.node.checkpoints import aside, backends, model, proposals, store
-from omega.apps.node.checkpoints.model import ASIDE, BACKUP, COPY, DISPLACED, FAILED, RESTORE
-from omega.apps.node.release import ReleaseOptions
-from omega.apps.ownership import LIBRARY, OWN
-from omega.apps.trees import Tree
-from omega.core import files, layout
-from omega.core.errors import Failure
+from omega.apps.data import aside, backends, kept, model, proposals, store
+from omega.apps.data.model import ASIDE, BACKUP, COPY, DISPLACED, FAILED, RESTORE
+from omega.apps.migrate import departure
+from omega.apps.model.ownership import LIBRARY, OWN
+from omega.apps.model.trees import Tree
+from omega.apps.run import control, release, supervisor
+from omega.apps.run.release import ReleaseOptions
+from omega.system import files, layout
+from omega.system.errors import Failure
 
 
 @pytest.fixture

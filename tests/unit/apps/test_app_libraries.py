@@ -9,15 +9,15 @@ from simulated_docker import version_of
 from test_app_checkpoints import activate, create_node
 from test_app_kept import copy_in, write
 
-from omega.apps.node import file_servers, kept, release
-from omega.apps.node.checkpoints import libraries, proposals, store
-from omega.apps.node.checkpoints.libraries import UNDECIDED
-from omega.apps.node.checkpoints.model import ASIDE
-from omega.apps.node.release import ReleaseOptions
-from omega.apps.ownership import OWN
-from omega.apps.trees import Tree
-from omega.apps.version import keep_in_folder
-from omega.core.service_data import LABEL
+from omega.apps.data import file_servers, kept, libraries, proposals, store
+from omega.apps.data.libraries import UNDECIDED
+from omega.apps.data.model import ASIDE
+from omega.apps.model.ownership import OWN
+from omega.apps.model.trees import Tree
+from omega.apps.model.version import keep_in_folder
+from omega.apps.run import release
+from omega.apps.run.release import ReleaseOptions
+from omega.system.service_data import LABEL
 
 SPELLINGS = ["volume", "external volume", "project", "host"]
 

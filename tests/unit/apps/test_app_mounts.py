@@ -4,11 +4,11 @@ import os
 
 import pytest
 
-from omega.apps import mounts
-from omega.apps.mounts import Mount
-from omega.apps.node import supervisor
-from omega.apps.version import AppVersion, Forward
-from omega.core.errors import Failure
+from omega.apps.model import mounts
+from omega.apps.model.mounts import Mount
+from omega.apps.model.version import AppVersion, Forward
+from omega.apps.run import supervisor
+from omega.system.errors import Failure
 
 DATA = "/srv/rpiomega-data"
 ON_DISK = {DATA: "/mnt/ssd/apps"}

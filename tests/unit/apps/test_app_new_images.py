@@ -7,13 +7,13 @@ import threading
 
 import pytest
 
-from omega.apps.node import runtime
-from omega.apps.node.images import data_paths, image_space, image_versions, images, remote_image
-from omega.apps.node.images.data_paths import ServiceImage
-from omega.apps.node.images.image_versions import OCI_VERSION
-from omega.apps.node.images.remote_image import RemoteImage
-from omega.core import containerd, files
-from omega.core.errors import Refused
+from omega.apps.images import data_paths, image_space, image_versions, images, remote_image
+from omega.apps.images.data_paths import ServiceImage
+from omega.apps.images.image_versions import OCI_VERSION
+from omega.apps.images.remote_image import RemoteImage
+from omega.apps.run import runtime
+from omega.system import containerd, files
+from omega.system.errors import Refused
 
 UBUNTU = {"org.opencontainers.image.ref.name": "ubuntu", OCI_VERSION: "24.04"}
 

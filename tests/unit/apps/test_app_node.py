@@ -10,17 +10,20 @@ from types import SimpleNamespace
 import pytest
 from simulated_docker import SimulatedNode, install, version_of
 
-from omega.apps import naming
-from omega.apps.node import control, departure, logs, preflight, readiness, release, replicas, runtime, storage
-from omega.apps.node.images import image_pull, images, registry_errors, tags
-from omega.apps.node.release import ReleaseOptions
-from omega.apps.node.replicas import AUTO, PoolState, ReplicationError
-from omega.apps.node.runtime import App, AppError
-from omega.apps.node.startup import Startup, StillStarting, WaitPolicy
-from omega.apps.version import ALWAYS, ONCE, UNLESS_MODIFIED, AppVersion, Forward, ProjectFile
-from omega.core import dockerd, files, job, layout, rpc, service_data
-from omega.core.errors import Cancelled, Failure, Refused
-from omega.core.polling import NotYet
+from omega.agent import rpc
+from omega.apps.data import storage
+from omega.apps.images import image_pull, images, registry_errors, tags
+from omega.apps.migrate import departure
+from omega.apps.model import naming
+from omega.apps.model.version import ALWAYS, ONCE, UNLESS_MODIFIED, AppVersion, Forward, ProjectFile
+from omega.apps.run import control, logs, preflight, readiness, release, replicas, runtime
+from omega.apps.run.release import ReleaseOptions
+from omega.apps.run.replicas import AUTO, PoolState, ReplicationError
+from omega.apps.run.runtime import App, AppError
+from omega.apps.run.startup import Startup, StillStarting, WaitPolicy
+from omega.system import dockerd, files, job, layout, service_data
+from omega.system.errors import Cancelled, Failure, Refused
+from omega.system.polling import NotYet
 
 NO_WAIT = 0
 REAL_COMPOSE = App.compose

@@ -5,18 +5,18 @@ from dataclasses import replace
 import pytest
 from simulated_apps import APP, record_of, version_of
 
-from omega.apps import memory, naming
-from omega.apps.memory import MemoryDemand
-from omega.apps.node import placement
-from omega.apps.node.placement import NodeDetails, Placement, SwarmListing
-from omega.apps.node.preflight import NodeReport
-from omega.apps.node.replicas import AUTO
-from omega.apps.node.runtime import AppError
-from omega.core import dockerd
-from omega.core.errors import Refused
-from omega.core.service_data import HERE, MISSING
+from omega.apps.model import memory, naming
+from omega.apps.model.memory import MemoryDemand
+from omega.apps.run import placement
+from omega.apps.run.placement import NodeDetails, Placement, SwarmListing
+from omega.apps.run.preflight import NodeReport
+from omega.apps.run.replicas import AUTO
+from omega.apps.run.runtime import AppError
 from omega.plans.cluster import SiteFacts
 from omega.plans.deploy import best_node, candidate_nodes
+from omega.system import dockerd
+from omega.system.errors import Refused
+from omega.system.service_data import HERE, MISSING
 
 ADDRESSES = {"a": "192.0.2.1", "b": "192.0.2.2", "worker": "192.0.2.3", "cloud": "192.0.2.4"}
 SITE = SiteFacts(ADDRESSES, managers=["a", "b"], remote=["cloud"])

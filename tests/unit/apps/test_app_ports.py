@@ -3,8 +3,8 @@
 import pytest
 from simulated_docker import version_of
 
-from omega.apps.node import ports, runtime
-from omega.apps.version import ALWAYS, Forward, Port, ProjectFile
+from omega.apps.model.version import ALWAYS, Forward, Port, ProjectFile
+from omega.apps.run import ports, runtime
 
 HOST = {"network_mode": "host"}
 EXPOSED = {"old": ["1883/tcp", "8883/tcp", "51820/udp"], "new": ["1883/tcp", "51820/udp"]}

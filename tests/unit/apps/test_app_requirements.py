@@ -8,14 +8,15 @@ from types import SimpleNamespace
 import pytest
 from simulated_docker import SimulatedNode
 
-from omega.apps import naming
-from omega.apps.node import control, departure, inspection, remount, requirements, watcher
-from omega.apps.node.remount import MountError
-from omega.apps.version import AppVersion
-from omega.core import dockerd, files, layout, mount_health, mounts, process
-from omega.core.errors import Failure
-from omega.monitoring.probes import DockerProbes
+from omega.apps.migrate import departure
+from omega.apps.model import naming
+from omega.apps.model.version import AppVersion
+from omega.apps.run import control, inspection, remount, requirements, watcher
+from omega.apps.run.remount import MountError
+from omega.health.monitoring.probes import DockerProbes
 from omega.replication import host
+from omega.system import dockerd, files, layout, mount_health, mounts, process
+from omega.system.errors import Failure
 
 
 class Share:

@@ -4,14 +4,14 @@ import dataclasses
 
 import pytest
 
-from omega.apps.naming import DEFINITION_LABEL, SERVICE_LABEL
-from omega.apps.node import inspection, local_names, runtime
-from omega.apps.node.images import registry, tag_history, tags, update_check
-from omega.apps.node.images.registry_errors import UNREACHABLE, RegistryProblem
-from omega.apps.state import RESTARTING, STOPPED
-from omega.apps.version import AppVersion
-from omega.core import files, layout, mounts
-from omega.core.errors import Failure
+from omega.apps.images import registry, tag_history, tags, update_check
+from omega.apps.images.registry_errors import UNREACHABLE, RegistryProblem
+from omega.apps.model.naming import DEFINITION_LABEL, SERVICE_LABEL
+from omega.apps.model.state import RESTARTING, STOPPED
+from omega.apps.model.version import AppVersion
+from omega.apps.run import inspection, local_names, runtime
+from omega.system import files, layout, mounts
+from omega.system.errors import Failure
 
 ENDED = 1767225600  # 2026-01-01T00:00:00Z
 

@@ -9,13 +9,14 @@ import time
 import pytest
 from simulated_docker import STATUS, SimulatedNode, version_of
 
-from omega.apps.node import activity, control, journal, logs, readiness, recovery, release, sockets
-from omega.apps.node.activity import ContainerUsage
-from omega.apps.node.release import Activation, ReleaseOptions
-from omega.apps.node.runtime import App
-from omega.apps.version import Forward, WebPort
-from omega.core import job, rpc, timer, urls
-from omega.core.errors import Cancelled
+from omega.agent import rpc
+from omega.apps.model.version import Forward, WebPort
+from omega.apps.run import activity, control, journal, logs, readiness, recovery, release, sockets, urls
+from omega.apps.run.activity import ContainerUsage
+from omega.apps.run.release import Activation, ReleaseOptions
+from omega.apps.run.runtime import App
+from omega.system import job, timer
+from omega.system.errors import Cancelled
 
 TIMEOUT = 300
 MIGRATION = 1800  # seconds

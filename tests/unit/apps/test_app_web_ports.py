@@ -11,10 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from omega.apps.node import sockets, web_ports
-from omega.apps.version import Forward
-from omega.core import urls
-from omega.core.polling import NotYet
+from omega.apps.model.version import Forward
+from omega.apps.run import sockets, urls, web_ports
+from omega.system.polling import NotYet
 
 PAGE = "HTTP/1.0 200 OK\r\nContent-Type: text/html"
 

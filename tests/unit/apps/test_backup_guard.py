@@ -4,10 +4,10 @@ import os
 
 import pytest
 
-from omega.apps.mounts import Access, Mount
-from omega.apps.node import backup_guard, kept_guard
-from omega.apps.version import AppVersion
-from omega.core import layout, mounts
+from omega.apps.data import backup_guard, kept_guard
+from omega.apps.model.mounts import Access, Mount
+from omega.apps.model.version import AppVersion
+from omega.system import layout, mounts
 
 FOLDER = "/mnt/usb/rpiomega-home"
 DISK = "8:1 / /mnt/usb rw - ext4"

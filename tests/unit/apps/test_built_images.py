@@ -11,16 +11,17 @@ from unittest import mock
 import pytest
 import yaml
 
+from omega.agent.board import Board
+from omega.apps.images.built_registry import REPOSITORIES, CollectImages, EnableRegistry, delete_pull_password
+from omega.apps.model import built_images
 from omega.backup.config_files import backup_paths
-from omega.core import built_images, layout
-from omega.removal import node as removal_node
-from omega.secrets.store import Store
-from omega.swarm.stack import built
-from omega.swarm.stack.run import with_platforms
-from rpiomega.apps import context
+from omega.cluster.secrets.store import Store
+from omega.master import removal
+from omega.stacks import built
+from omega.stacks.run import with_platforms
+from omega.system import layout
+from rpiomega.apps.project import context
 from rpiomega.errors import BadInput
-from rpiomega.node.board import Board
-from rpiomega.node.steps.registry import REPOSITORIES, CollectImages, EnableRegistry, delete_pull_password
 
 SITE = {
     "nodes": {
@@ -84,14 +85,14 @@ def test_an_eviction_replaces_the_pull_password_and_that_of_a_manager_all_secret
         master = store.registry_for(SITE, "master")
         return {**master.pop("passwords"), **master}
 
-    monkeypatch.setattr(removal_node.transfer, "export_keys", mock.Mock())
+    monkeypatch.setattr(removal.transfer, "export_keys", mock.Mock())
     board = Board(str(tmp_path))
     store = Store(board.path(layout.SECRETS))
     store.consul_for(SITE, "master")
     assert not delete_pull_password(board)
     (store.root / built_images.ENABLED).touch()
     before = secrets()
-    removal_node.rotate_secrets(mock.Mock(), manager, str(store.root))
+    removal.rotate_secrets(mock.Mock(), manager, str(store.root))
     assert delete_pull_password(board)
     changed = {name for name, value in secrets().items() if value != before[name]}
     assert changed == ({"pull", "push", "ca", "cert", "key"} if manager else {"pull"})

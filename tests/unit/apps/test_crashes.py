@@ -4,11 +4,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from omega.apps.naming import APP_LABEL, SERVICE_LABEL, SUPERVISOR_LABEL
-from omega.apps.node import crashes, runtime
-from omega.apps.node.crashes import Crashes
-from omega.core import dockerd, local_api
+from omega.apps.model.naming import APP_LABEL, SERVICE_LABEL, SUPERVISOR_LABEL
+from omega.apps.run import crashes, runtime
+from omega.apps.run.crashes import Crashes
 from omega.plans.operations import not_deployed
+from omega.system import dockerd, local_api
 
 JEMALLOC = "<jemalloc>: Unsupported system page size"
 LOADER = "libz.so.1: ELF load command address/offset not page-aligned"

@@ -3,12 +3,12 @@
 import pytest
 from simulated_apps import bind, version_of
 
-from omega.apps.mounts import Access, Mount
+from omega.apps.model.mounts import Access, Mount
 from omega.backup.facts import BackupFacts, Container, PathInfo, Volume
 from omega.backup.plan import plan
+from omega.backup.restore.destinations import Destinations
 from omega.backup.settings import BackupSettings
 from omega.repository.errors import RestoreError
-from omega.restore.destinations import Destinations
 
 DOCKER = "/var/lib/docker"
 

@@ -6,11 +6,11 @@ from urllib.parse import unquote
 
 import pytest
 
-from omega.apps.node.images import durable_pull, registry
-from omega.apps.node.images.registry_errors import WITHDRAWN, RegistryProblem
-from omega.apps.node.runtime import App, AppError
-from omega.apps.version import AppVersion
-from omega.core import files, layout, local_api
+from omega.apps.images import durable_pull, registry
+from omega.apps.images.registry_errors import WITHDRAWN, RegistryProblem
+from omega.apps.model.version import AppVersion
+from omega.apps.run.runtime import App, AppError
+from omega.system import files, layout, local_api
 
 LAYERS = {"first": ["base", "one"], "next": ["base", "two"]}
 

@@ -5,8 +5,8 @@ import shutil
 
 import pytest
 
-from omega.apps.node import file_servers
-from omega.core.errors import Failure
+from omega.apps.data import file_servers
+from omega.system.errors import Failure
 
 EXPORTS = r"""/srv/nfs/my\040films  192.168.1.0/24(sync,wdelay,hide,no_subtree_check,sec=sys,rw,secure,root_squash)
 /srv/nfs/scans  *(sync,wdelay,hide,no_subtree_check,sec=sys,ro,secure,root_squash,no_all_squash)

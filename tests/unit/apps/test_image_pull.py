@@ -8,8 +8,8 @@ from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
-from omega.apps.node.images import image_pull
-from omega.core import dockerd, job
+from omega.apps.images import image_pull
+from omega.system import dockerd, job
 
 DOWNLOAD = [
     {"status": "Pulling from library/notes", "id": "latest"},

@@ -7,15 +7,15 @@ import pytest
 import simulated_docker
 from simulated_docker import version_of
 
-from omega.apps.node import release, replicas, runtime
-from omega.apps.node.checkpoints import proposals
-from omega.apps.node.checkpoints.model import COPY, Proposal
-from omega.apps.node.images import image_space, images, registry, remote_image, unused
-from omega.apps.node.images.registry_errors import DISK_FULL, WITHDRAWN, RegistryProblem
-from omega.apps.node.runtime import App
-from omega.core import files
-from omega.core.errors import Refused
+from omega.apps.data import proposals
+from omega.apps.data.model import COPY, Proposal
+from omega.apps.images import image_space, images, registry, remote_image, unused
+from omega.apps.images.registry_errors import DISK_FULL, WITHDRAWN, RegistryProblem
+from omega.apps.run import release, replicas, runtime
+from omega.apps.run.runtime import App
 from omega.plans import facts
+from omega.system import files
+from omega.system.errors import Refused
 
 MB = 10**6
 NEEDED = {"db", "v2", "v3", "standby", "stack", "owners", "withdrawn", "loaded", "renamed"}

@@ -2,10 +2,10 @@
 
 import pytest
 
-from omega.apps.naming import APP_LABEL, SERVICE_LABEL
-from omega.apps.node import oom_kills, runtime
-from omega.apps.node.oom_kills import OomKill
-from omega.core import dockerd
+from omega.apps.model.naming import APP_LABEL, SERVICE_LABEL
+from omega.apps.run import oom_kills, runtime
+from omega.apps.run.oom_kills import OomKill
+from omega.system import dockerd
 
 APP, TASK, PLAIN, GONE = (digit * 64 for digit in "abcd")
 CONTAINERS = [

@@ -8,12 +8,12 @@ from hypothesis import strategies as st
 from simulated_docker import version_of
 from test_app_checkpoints import activate, create_node
 
-from omega.apps import ownership
-from omega.apps.node.checkpoints import libraries, proposals
-from omega.apps.ownership import LIBRARY, OWN, Claim
-from omega.apps.trees import Tree, common, covered
-from omega.core import files
-from omega.core.service_data import DISPOSABLE, LABEL
+from omega.apps.data import libraries, proposals
+from omega.apps.model import ownership
+from omega.apps.model.ownership import LIBRARY, OWN, Claim
+from omega.apps.model.trees import Tree, common, covered
+from omega.system import files
+from omega.system.service_data import DISPOSABLE, LABEL
 
 PATHS = ["/a", "/a/b", "/a/b/c", "/a/b/c/d", "/a/b c", "/ab"]
 APPS = ["films", "photos"]

@@ -1,13 +1,13 @@
-"""Which private images a node removes. tests/modules/docker/test_docker_unused.py has the rest, with a real engine."""
+"""Which private images a node removes. tests/modules/board/test_docker_unused.py has the rest, with a real engine."""
 
 import base64
 
 import pytest
 
-from omega.apps.node import replicas, runtime
-from omega.apps.node.images import registry, tags, unused
-from omega.apps.version import AppVersion
-from omega.core import clock, layout, local_api
+from omega.apps.images import registry, tags, unused
+from omega.apps.model.version import AppVersion
+from omega.apps.run import replicas, runtime
+from omega.system import clock, layout, local_api
 
 OLD = "ghcr.io/me/shop@sha256:1"
 NEW = "ghcr.io/me/shop@sha256:2"

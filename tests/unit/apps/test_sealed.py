@@ -8,18 +8,18 @@ from types import SimpleNamespace
 
 import pytest
 
-from omega.apps import mounts, naming
-from omega.apps.node import runtime
-from omega.apps.node.runtime import App
-from omega.apps.node.sealed import copies, definition, expiry, resources, route
-from omega.apps.state import DataState
-from omega.apps.version import AppVersion
-from omega.core import events, files, layout, local_api, routes
-from omega.core.errors import Failure, Refused
-from omega.names import daemon
+from omega.apps.model import mounts, naming
+from omega.apps.model.state import DataState
+from omega.apps.model.version import AppVersion
+from omega.apps.run import runtime
+from omega.apps.run.runtime import App
+from omega.apps.sealed import copies, definition, expiry, resources, route
+from omega.backup.restore import app_copy, app_data, app_drill
+from omega.ingress import daemon
 from omega.repository import manifest, restic
 from omega.repository.errors import RestoreError
-from omega.restore import app_copy, app_data, app_drill
+from omega.system import events, files, layout, local_api, routes
+from omega.system.errors import Failure, Refused
 
 COPY = "rpiomega-try-shop"
 MB = 2**20

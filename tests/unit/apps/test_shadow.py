@@ -15,10 +15,10 @@ import pytest
 import restic_program
 import restic_repository
 
-from omega.apps import passes, shadow, shadow_upload
-from omega.apps.shadow import ShadowCopy, ShadowError
-from omega.core import files
+from omega.apps.data import passes, shadow, shadow_upload
+from omega.apps.data.shadow import ShadowCopy, ShadowError
 from omega.repository import restic
+from omega.system import files
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root, for owners and mount namespaces")
 ATTEMPTS = len(passes.LIMIT_FACTORS)

@@ -8,13 +8,14 @@ from types import SimpleNamespace
 
 import pytest
 
-from omega.core import mount_health
+from omega.backup.status import BackupState
 from omega.plans.backup_summary import same_disk_warnings
 from omega.repository import backup_disk, disk_health
 from omega.repository.disk_health import DiskHealth
-from rpiomega.actions.deploy.cluster import site_facts
-from rpiomega.health.doctor import backup, backup_targets
-from rpiomega.node.backup import BackupState
+from omega.system import mount_health
+from rpiomega.apps.cluster import site_facts
+from rpiomega.backup import findings as backup
+from rpiomega.backup import target_findings
 from rpiomega.site import Site
 
 NOW = time.time()
@@ -48,7 +49,7 @@ def test_a_healthy_disk_names_the_data_that_shares_it(disk):
     ("fault", "name", "value"),
     [
         ("absent", "omega.repository.backup_disk.mount_problem", lambda path: "no disk"),
-        ("read_only", "omega.core.mounts._options", lambda path: {"rw", "emergency_ro"}),
+        ("read_only", "omega.system.mounts._options", lambda path: {"rw", "emergency_ro"}),
         ("full", "shutil.disk_usage", lambda path: SimpleNamespace(free=4096, total=GB)),
         ("errors", "shutil.disk_usage", lambda path: os.stat("/gone")),
         ("not_served", "omega.repository.backup_disk.PORT", 1),
@@ -109,13 +110,13 @@ def cluster(health, **targets):
 )
 def test_a_fault_of_the_disk_is_one_finding_and_hides_no_other(health, targets, expected):
     site, states = cluster(health, **targets)
-    findings = [*backup_targets.check(site, states), *backup.check("w", states["w"], site)]
+    findings = [*target_findings.check(site, states), *backup.check("w", states["w"], site)]
     assert [f"{finding.severity} {finding.check}" for finding in findings] == expected
 
 
 @pytest.mark.parametrize("health", [DiskHealth("full"), DiskHealth("", GB, 20 * GB)])
 def test_a_full_disk_leads_to_the_kept_snapshots_which_no_retention_frees(health):
-    (finding,) = backup_targets.check(*cluster(health, disk=SAVED))
+    (finding,) = target_findings.check(*cluster(health, disk=SAVED))
     assert "rpiomega kept ls" in finding.hint
 
 
@@ -123,7 +124,7 @@ def test_a_full_disk_leads_to_the_kept_snapshots_which_no_retention_frees(health
     ("more", "has_copy"), [({}, False), ({"bucket": {"ok": False}}, False), ({"bucket": SAVED}, True)]
 )
 def test_only_a_backup_in_the_bucket_is_a_copy_away_from_home(more, has_copy):
-    summary = backup_targets.summary(*cluster(HEALTHY, disk=SAVED, **more))
+    summary = target_findings.summary(*cluster(HEALTHY, disk=SAVED, **more))
     assert ("no copy away from home" not in summary) == has_copy
 
 

@@ -12,14 +12,13 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
-from omega.core import layout
-from rpiomega.backup import render
-from rpiomega.health.doctor import backup as findings
+from omega.agent.board import Board
+from omega.backup import backup_kit, status
+from omega.system import layout
+from rpiomega.backup import findings, render
 from rpiomega.health.status.render import backup_cells
-from rpiomega.node import backup, backup_kit
-from rpiomega.node.board import Board
-from rpiomega.remote.report import age, size
-from rpiomega.remote.terminal import Terminal
+from rpiomega.output.report import age, size
+from rpiomega.output.terminal import Terminal
 from rpiomega.site import Site
 
 HOUR, DAY = 3600, 86400
@@ -43,7 +42,7 @@ def site(**backups):
 @pytest.fixture
 def board(tmp_path):
     """Return a node's files: settings are there, nothing was saved yet."""
-    for path in (layout.BACKUP_SETTINGS, backup.STATE, backup.PROGRESS):
+    for path in (layout.BACKUP_SETTINGS, status.STATE, status.PROGRESS):
         (tmp_path / path.lstrip("/")).parent.mkdir(parents=True, exist_ok=True)
     (tmp_path / layout.BACKUP_SETTINGS.lstrip("/")).write_text("{}")
     return Board(str(tmp_path))
@@ -57,7 +56,7 @@ def put(board, path, content):
 
 def found(board, name="w", made=None, **changes):
     """Return check -> finding for what the files say, with all timers running unless `changes` say otherwise."""
-    facts = replace(backup.read(board), **{"units": TIMERS, **changes})
+    facts = replace(status.read(board), **{"units": TIMERS, **changes})
     return {one.check: one for one in findings.check(name, facts, made or site())}
 
 
@@ -66,13 +65,13 @@ def state(board, last=GOOD, saved=HOUR, proven=DAY, drill=None):
     ages = {"success": saved, "proven": proven}
     now = time.time()  # not NOW: this module is imported up to an hour before its tests run
     stamps = {key: None if seconds is None else now - seconds for key, seconds in ages.items()}
-    put(board, backup.STATE, {"last": last, "drill": drill or {"ok": True}, **stamps})
+    put(board, status.STATE, {"last": last, "drill": drill or {"ok": True}, **stamps})
 
 
 def test_a_healthy_node_has_backup_ages_and_no_findings(board):
     state(board, saved=7 * HOUR, proven=3 * DAY)
     assert found(board) == {}
-    assert backup_cells(backup.read(board)) == ("7 h", "3 d")
+    assert backup_cells(status.read(board)) == ("7 h", "3 d")
 
 
 @pytest.mark.parametrize(
@@ -142,7 +141,7 @@ def test_overdue_retention_is_a_finding_for_the_master(board):
 
 def test_a_running_first_backup_is_not_an_error(board):
     assert found(board, running="backup")["backup-running"].severity == "note"
-    assert backup_cells(replace(backup.read(board), running="backup"))[0] == "never, running"
+    assert backup_cells(replace(status.read(board), running="backup"))[0] == "never, running"
 
 
 @pytest.mark.parametrize(
@@ -170,7 +169,7 @@ def test_a_missing_old_or_failed_drill_is_reported(board, every, proven, drill, 
 def test_a_new_cluster_awaits_its_first_weekly_drill_without_a_warning(board, first_backup, severity):
     now = time.time()
     history = [{"ended": now - first_backup, "ok": True}, {"ended": now, "ok": True}]
-    put(board, backup.STATE, {"last": GOOD, "success": now, "history": history})
+    put(board, status.STATE, {"last": GOOD, "success": now, "history": history})
     assert found(board)["drill-never"].severity == severity
 
 
@@ -196,10 +195,10 @@ def test_missing_timers_are_reported(board, timer, name, every, reported):
 
 
 def test_a_corrupt_state_is_not_a_success(board):
-    put(board, backup.STATE, '{"success": 17')
+    put(board, status.STATE, '{"success": 17')
     seen = found(board)["backup"]
     assert seen.severity == "error"
-    assert f"{backup.STATE} is damaged" in seen.message
+    assert f"{status.STATE} is damaged" in seen.message
 
 
 def test_a_node_without_settings_is_not_set_up_and_a_site_without_a_bucket_is_silent(board):
@@ -211,7 +210,7 @@ def test_a_node_without_settings_is_not_set_up_and_a_site_without_a_bucket_is_si
 def test_saved_and_skipped_data_are_shown_with_reasons():
     last = {**FAILED, "skipped": [{"name": "volume:cache", "why": "label rpiomega.backup=no"}]}
     out = io.StringIO()
-    facts = replace(backup.read(Board("/nowhere")), state={"last": last, "success": NOW}, units=TIMERS)
+    facts = replace(status.read(Board("/nowhere")), state={"last": last, "success": NOW}, units=TIMERS)
     render.print_status(Console(file=out, width=200), ["w", "x"], {"w": facts}, [])
     assert "w: files (hot): 1.0 kB added, 5.0 MB in 3 files\n" in out.getvalue()
     assert "w: volume:db FAILED: pg_dump: no such db; next: docker start db\n" in out.getvalue()
@@ -240,16 +239,16 @@ def test_skipped_data_is_a_finding_unless_the_owner_chose_it(board):
 
 def test_a_held_lock_means_running_and_probing_does_not_acquire_it(board):
 
-    assert backup.read(board).running == ""
-    with open(board.path(backup.LOCK), "w", encoding="ascii") as lock:
-        assert backup.read(board).running == ""
+    assert status.read(board).running == ""
+    with open(board.path(status.LOCK), "w", encoding="ascii") as lock:
+        assert status.read(board).running == ""
         fcntl.flock(lock, fcntl.LOCK_EX)
-        assert backup.read(board).running == "restore"
-        put(board, backup.PROGRESS, {"id": "1", "what": "save", "group": "files"})
-        assert backup.read(board).running == "backup"
+        assert status.read(board).running == "restore"
+        put(board, status.PROGRESS, {"id": "1", "what": "save", "group": "files"})
+        assert status.read(board).running == "backup"
         for what in ("drill", "restore"):  # by hand: no unit says so
-            put(board, backup.PROGRESS, {"id": "1", "what": what, "group": "files"})
-            assert backup.read(board).running == what
+            put(board, status.PROGRESS, {"id": "1", "what": what, "group": "files"})
+            assert status.read(board).running == what
 
 
 KIT = {
@@ -324,15 +323,15 @@ HOSTILE = "a\x1b]0;title\x07\x1b[2Jb\n[bold]c[/bold]\u202e"
     ],
 )
 def test_a_state_with_wrong_types_is_reported_as_corrupt(board, changes, key):
-    put(board, backup.STATE, {"last": GOOD, "success": NOW, **changes})
+    put(board, status.STATE, {"last": GOOD, "success": NOW, **changes})
     assert f"`{key}` has another type" in found(board)["backup"].message
-    facts = {"w": backup.read(board)}
+    facts = {"w": status.read(board)}
     assert json.loads(render.status_json(["w"], facts, []))
     render.print_status(Console(file=io.StringIO()), ["w"], facts, [])
 
 
 def test_the_state_of_a_newer_release_is_read(board):
-    put(board, backup.STATE, {"format": 1, "last": {**GOOD, "new": 1}, "success": NOW, "proven": NOW, "more": [1]})
+    put(board, status.STATE, {"format": 1, "last": {**GOOD, "new": 1}, "success": NOW, "proven": NOW, "more": [1]})
     assert found(board) == {}
 
 
@@ -340,14 +339,14 @@ def test_a_backup_or_drill_dated_in_the_future_is_an_error(board):
     state(board, saved=-DAY, proven=-DAY)
     seen = found(board)
     assert {check: one.severity for check, one in seen.items()} == {"backup-age": "error", "drill-age": "error"}
-    assert backup_cells(backup.read(board)) == ("in the future", "in the future")
+    assert backup_cells(status.read(board)) == ("in the future", "in the future")
 
 
 def test_remote_text_cannot_inject_terminal_escapes(board):
     broken = {"name": f"volume:{HOSTILE}", "ok": False, "message": HOSTILE, "hint": HOSTILE}
     last = {**GOOD, "ok": False, "groups": [broken], "skipped": [{"name": HOSTILE, "why": HOSTILE}]}
     state(board, last, saved=None, drill={"ok": False, "message": HOSTILE})
-    facts, out = {"w": backup.read(board)}, io.StringIO()
+    facts, out = {"w": status.read(board)}, io.StringIO()
     console = Terminal(file=out, width=4000, force_terminal=True, color_system=None)
     render.print_status(console, ["w"], facts, list(found(board).values()))
     rows = [{"id": HOSTILE, "time": NOW, "group": HOSTILE, "mode": HOSTILE, "run": HOSTILE}]
@@ -373,5 +372,5 @@ def test_an_exposed_key_is_reported_on_the_master(board, keys, severity):
 
 def test_vanished_snapshots_are_an_error_after_a_good_backup():
     state = {"last": GOOD, "success": NOW, "proven": NOW, "vanished": {"disk": 120}}
-    found = findings.check("w", backup.BackupState(configured=True, state=state, now=NOW), site())
+    found = findings.check("w", status.BackupState(configured=True, state=state, now=NOW), site())
     assert [(item.check, item.severity) for item in found] == [("backup-vanished", "error")]

@@ -7,12 +7,12 @@ import pytest
 from click.testing import CliRunner
 from fake_node import FakeNode
 
+from omega.backup.backup_secrets import BackupSecrets
 from rpiomega.backup import render
 from rpiomega.commands import cli
-from rpiomega.node.steps.backup_secrets import BackupSecrets
+from rpiomega.output.terminal import Terminal
 from rpiomega.remote import reach
 from rpiomega.remote.ssh_errors import SshError
-from rpiomega.remote.terminal import Terminal
 
 SITE = """\
 rpiomega:

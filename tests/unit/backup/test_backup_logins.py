@@ -2,7 +2,7 @@
 
 import pytest
 
-from omega.restore import ssh_keys
+from omega.backup.restore import ssh_keys
 
 
 @pytest.fixture

@@ -6,9 +6,9 @@ import pytest
 from click.testing import CliRunner
 from fake_node import FakeNode
 
+from omega.backup.jobs import BackupFollowResult, BackupStart, BackupStartResult, follow_backup
 from rpiomega.commands import cli
 from rpiomega.errors import NodeError
-from rpiomega.node.steps.backup import BackupFollowResult, BackupStart, BackupStartResult, follow_backup
 from rpiomega.remote import reach
 
 SITE = """\

@@ -2,13 +2,13 @@
 
 import pytest
 
-from omega.apps.naming import APP_LABEL
-from omega.apps.ownership import LIBRARY, OWN, Claim
+from omega.apps.model.naming import APP_LABEL
+from omega.apps.model.ownership import LIBRARY, OWN, Claim
 from omega.backup.facts import BackupFacts, Container, PathInfo, Volume
 from omega.backup.plan import plan
 from omega.backup.settings import BackupSettings
-from omega.core.service_data import within
 from omega.repository.manifest import exclude_matcher
+from omega.system.service_data import within
 
 
 def is_saved(file, *apps, **settings):

@@ -10,11 +10,11 @@ from omega.backup import config_files, first_backup, retention
 from omega.backup import facts as node_facts
 from omega.backup.facts import BackupFacts, Container, PathInfo, Volume
 from omega.backup.plan import plan
+from omega.backup.restore import compare
 from omega.backup.settings import BackupSettings
-from omega.core import files
 from omega.repository import catalog, manifest
 from omega.repository.errors import RetryLimit, classify, timeout_error
-from omega.restore import compare
+from omega.system import files
 
 FOLDER = PathInfo("folder")
 
@@ -532,7 +532,7 @@ def test_a_library_is_not_paused_and_follows_the_database_that_names_its_files(m
     here = facts(made, [container("a", "albums", "db")], libraries=(made[0].path,))
     groups = [(item.name, item.mode) for item in plan(here, BackupSettings("pi1")).groups if item.volumes]
     assert groups == [("volume:db", "pause"), ("volume:albums", "hot")]
-    monkeypatch.setattr("omega.apps.naming.folder_of", lambda app: "db")
+    monkeypatch.setattr("omega.apps.model.naming.folder_of", lambda app: "db")
     first = first_backup.in_order([item for item in plan(here, BackupSettings("pi1")).groups if item.volumes], "a")
     assert [item.name for item in first] == ["volume:db", "volume:albums"]
     labelled = replace(here, containers=(container("a", "albums", "db", labels={"": "pause"}),))

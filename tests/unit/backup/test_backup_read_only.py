@@ -5,13 +5,13 @@ from types import SimpleNamespace
 
 import pytest
 
+from omega.apps.model.version import AppVersion
 from omega.apps.records.record_store import StackRecord
-from omega.apps.version import AppVersion
 from omega.backup import facts
 from omega.backup.plan import plan
 from omega.backup.settings import BackupSettings
-from omega.core import compose_file
 from omega.plans import read_only
+from omega.system import compose_file
 
 
 def version_of(*paths, name="gallery", writable=()):

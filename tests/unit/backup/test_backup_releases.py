@@ -3,14 +3,14 @@
 import pytest
 from simulated_docker import version_of
 
-from omega.apps import naming
-from omega.apps.node import journal
-from omega.apps.node.runtime import BACKUP_LOCK, App
+from omega.apps.model import naming
+from omega.apps.run import journal
+from omega.apps.run.runtime import BACKUP_LOCK, App
 from omega.backup import releases
 from omega.backup.facts import Volume
 from omega.backup.groups import BackupGroup
-from omega.core import files, layout
 from omega.repository.errors import ResticError
+from omega.system import files, layout
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ import time
 import pytest
 from systemd_node import SITE, TIMEOUT, SystemdNode
 
-from rpiomega.node import mark
+from omega.board import mark
 
 pytestmark = pytest.mark.cluster
 

@@ -5,7 +5,7 @@ import sqlite3
 
 import pytest
 
-from omega.restore import check
+from omega.backup.restore import check
 
 
 @pytest.mark.parametrize(

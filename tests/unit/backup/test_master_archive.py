@@ -14,12 +14,12 @@ import pytest
 from click.testing import CliRunner
 from fake_node import FakeNode
 
+from omega.agent.board import Board
+from omega.backup import saved as node_saved
+from omega.backup.master_saved import MasterSaved
 from rpiomega.backup.archive import content, encrypted
 from rpiomega.commands import cli
 from rpiomega.errors import Refused
-from rpiomega.node import saved as node_saved
-from rpiomega.node.board import Board
-from rpiomega.node.steps.master_saved import MasterSaved
 from rpiomega.remote import reach
 from rpiomega.site.selection import RegisteredSites
 
@@ -228,7 +228,7 @@ def test_a_cluster_without_backups_is_never_reported_as_restored(workstation, mo
     site_file = workstation.path / "site.sls"
     site_file.unlink()
     assert (rpiomega("restore", "cluster", "--from", "saved", "--dry-run").exit_code, site_file.exists()) == (0, False)
-    monkeypatch.setattr("rpiomega.actions.restore_cluster.run_phases", lambda *_: True)
+    monkeypatch.setattr("rpiomega.repair.restore_cluster.run_phases", lambda *_: True)
     result = rpiomega("restore", "cluster", "--from", "saved")
     assert (result.exit_code, "lost:" in result.stdout, site_file.read_text()) == (1, True, SITE)
 
@@ -241,7 +241,7 @@ def test_without_a_site_the_restored_one_is_registered_and_no_foreign_file_is_us
         return CliRunner().invoke(cli.main, ["restore", "cluster", *map(str, options)])
 
     assert save().exit_code == 0
-    monkeypatch.setattr("rpiomega.actions.restore_cluster.run_phases", lambda *_: True)
+    monkeypatch.setattr("rpiomega.repair.restore_cluster.run_phases", lambda *_: True)
     assert restore(workstation.path).exit_code == 2  # it has a site file
     site_file, elsewhere = workstation.path / "home/site.sls", workstation.path / "elsewhere"
     for folder in (site_file.parent, elsewhere):

@@ -9,11 +9,10 @@ import yaml
 from click.testing import CliRunner
 from site_problems import on_master
 
-from rpiomega.actions import backup_disk
 from rpiomega.commands import certificate, init
 from rpiomega.commands.cli import main
-from rpiomega.provision import alert_setup
-from rpiomega.provision.scan.run import ScannedHost
+from rpiomega.setup import alert_setup, backup_disk
+from rpiomega.setup.scan.run import ScannedHost
 from rpiomega.site import checks, load, pending
 from rpiomega.site.pending import DiskChoice, DnsToken, PendingSetup
 

@@ -9,15 +9,15 @@ from types import SimpleNamespace
 import pytest
 from click.testing import CliRunner
 
-from omega.core import rpc
+from omega.agent import rpc
+from omega.board.usage import Usage
+from omega.health.facts.system import PowerFacts
+from omega.health.top import model
+from omega.health.top.model import Consumer, Disk, DiskItem, NodeResources, Owner
+from omega.health.top.resources import read_resources
 from rpiomega.commands.cli import main
 from rpiomega.errors import NodeError
-from rpiomega.health import top as render
-from rpiomega.node.doctor.system import PowerFacts
-from rpiomega.node.steps.top import read_resources
-from rpiomega.node.top import model
-from rpiomega.node.top.model import Consumer, Disk, DiskItem, NodeResources, Owner
-from rpiomega.node.usage import Usage
+from rpiomega.health.top import tables as render
 from rpiomega.remote.session import Session
 
 SITE = Path(__file__).resolve().parents[3] / "examples/site-three-nodes.sls"

@@ -14,41 +14,41 @@ from pathlib import Path
 from types import SimpleNamespace
 from unittest import mock
 
-from omega.apps.node import journal, runtime
-from omega.apps.node.checkpoints import store as checkpoints
-from omega.apps.node.checkpoints.model import Checkpoint
-from omega.apps.node.importing import originals
-from omega.apps.node.importing.answers import PortAnswer
-from omega.apps.records import history, placement_history, record_store, source_store
-from omega.apps.trees import Tree
-from omega.apps.version import AppVersion, Forward, Port, ProjectFile, WebPort
+from omega.agent.board import Board
+from omega.apps.data import store as checkpoints
+from omega.apps.data.model import Checkpoint
+from omega.apps.images import built_registry
+from omega.apps.migrate import originals
+from omega.apps.migrate.answers import PortAnswer
+from omega.apps.model.trees import Tree
+from omega.apps.model.version import AppVersion, Forward, Port, ProjectFile, WebPort
+from omega.apps.records import history, placement_history, record_store, source_store, update_journal
+from omega.apps.records.update_notices import Notice
+from omega.apps.run import journal, runtime
 from omega.backup import disk_retention, inventory, repositories, save, state
 from omega.backup.facts import Container, Volume
+from omega.backup.master_restore import MasterFile
+from omega.backup.restore import fetch, volume
 from omega.backup.settings import BackupDirs
-from omega.consul.client import KeyValueEntry
-from omega.core import files, layout
-from omega.docker import settings as docker_settings
-from omega.master.unattended import journal as unattended
-from omega.master.unattended.notices import Notice
-from omega.network import wireguard
+from omega.board.docker import settings as docker_settings
+from omega.board.network import wireguard
+from omega.board.salt import eviction
+from omega.cluster.consul.client import KeyValueEntry
+from omega.cluster.secrets.store import Store
+from omega.cluster.swarm import maintenance
+from omega.cluster.swarm import record as swarm_record
+from omega.master.upgrade import journal as upgrade_journal
 from omega.replication import memory, protocol
 from omega.replication import records as replica_records
 from omega.repository import backup_requests, manifest, recovery_kit
 from omega.repository.generations import GenerationRecord
 from omega.repository.restic import Repository
-from omega.restore import fetch, volume
-from omega.secrets.store import Store
-from omega.swarm import maintenance
-from omega.swarm import record as swarm_record
-from omega.swarm.stack import commits
-from omega.upgrade import journal as upgrade_journal
-from rpiomega.actions.deploy import stored_sources
-from rpiomega.apps.sources import SourceFile
+from omega.stacks import commits
+from omega.system import files, layout
+from rpiomega.apps.deploy import stored_sources
+from rpiomega.apps.project.sources import SourceFile
 from rpiomega.backup import init, kit
 from rpiomega.backup.archive import content
-from rpiomega.node.board import Board
-from rpiomega.node.steps import eviction, registry
-from rpiomega.node.steps.master_restore import MasterFile
 from rpiomega.site import load, pending, selection, template
 
 NOW = 1_800_000_000.0
@@ -94,7 +94,7 @@ def redirect(monkeypatch, folder):
     paths = ("APP_DATA", "APP_VERSIONS", "APP_RELEASES", "APP_RUNTIME", "ORIGINALS", "REPLICA_RECORDS", "POOL")
     for name in (*paths, "UPGRADE_JOURNAL", "UPGRADE_LOCK", "DOCKER_RECORD", "BACKUP_REQUESTS"):
         monkeypatch.setattr(layout, name, f"node/{name.lower()}")
-    monkeypatch.setattr(unattended, "PATH", Unattended.file)
+    monkeypatch.setattr(update_journal, "PATH", Unattended.file)
     monkeypatch.setattr(pending, "path", lambda _site_file: Path(PendingSetup.file))
     monkeypatch.setattr("time.time", lambda: NOW)
     Path(SECRETS).mkdir()
@@ -316,11 +316,11 @@ class SourcesSummary(Sources):
 
 class BuiltImages(Stored):
     name = "built-images"
-    file = registry.HISTORY.format("blog").lstrip("/")
+    file = built_registry.HISTORY.format("blog").lstrip("/")
     is_updated = True
 
     def step(self, tag):
-        return registry.CollectImages("blog", {"format": tag}).on(Board(str(Path.cwd())))  # a service of any name
+        return built_registry.CollectImages("blog", {"format": tag}).on(Board(str(Path.cwd())))  # a service of any name
 
     def write(self):
         self.step("one").apply()
@@ -336,13 +336,15 @@ class Unattended(Stored):
 
     def write(self):
         notice = Notice(NOW, "blog was not updated", "its node is down", "rpiomega status")
-        delay = unattended.Delay({"nginx:1.27": IMAGE}, 2, "2027-01-15", [IMAGE], notice)
-        update = unattended.OpenUpdate("blog", [IMAGE], "nginx 1.26 -> 1.27")
-        content = unattended.UnattendedJournal(update, {"wiki": "2.0"}, [notice], {"blog": [[IMAGE]]}, {"blog": delay})
-        unattended.write(content)
+        delay = update_journal.Delay({"nginx:1.27": IMAGE}, 2, "2027-01-15", [IMAGE], notice)
+        update = update_journal.OpenUpdate("blog", [IMAGE], "nginx 1.26 -> 1.27")
+        content = update_journal.UnattendedJournal(
+            update, {"wiki": "2.0"}, [notice], {"blog": [[IMAGE]]}, {"blog": delay}
+        )
+        update_journal.write(content)
 
     def check(self):
-        content = unattended.read()
+        content = update_journal.read()
         assert (content.attempt.app, content.attempt.new_images, content.failed) == (
             "blog",
             [IMAGE],

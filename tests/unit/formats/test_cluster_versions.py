@@ -8,7 +8,7 @@ import pytest
 import yaml
 from click.testing import CliRunner
 
-from omega.core import layout
+from omega.system import layout
 from rpiomega import __version__
 from rpiomega.commands import cli, compatibility
 from rpiomega.errors import Refused

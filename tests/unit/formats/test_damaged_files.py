@@ -13,23 +13,22 @@ import pytest
 import stored_formats
 from stored_formats import DIRS, NOW, VERSION, VERSION_ID
 
-from omega.apps.node import inspection, journal, runtime, storage
-from omega.apps.node.checkpoints import scope
-from omega.apps.node.checkpoints.model import COPY, Checkpoint
-from omega.apps.records import history, placement_history, record_store
+from omega.agent.board import Board
+from omega.apps.data import scope, storage
+from omega.apps.data.model import COPY, Checkpoint
+from omega.apps.records import history, placement_history, record_store, update_journal
 from omega.apps.records.record_store import AppRecord, DamagedRecord
 from omega.apps.records.source_store import read_summary
+from omega.apps.run import inspection, journal, runtime
 from omega.backup import facts, plan, repositories
+from omega.backup.restore import volume
 from omega.backup.settings import BackupSettings
-from omega.core import files, formats, layout, schema
-from omega.core.errors import Failure
-from omega.master.unattended import journal as unattended
+from omega.health.facts import stored_files
 from omega.plans.cluster import Cluster, SiteFacts
-from omega.restore import volume
-from rpiomega.actions.deploy import records
+from omega.system import files, formats, layout, schema
+from omega.system.errors import Failure
+from rpiomega.apps import records
 from rpiomega.health.doctor import stored_files as findings
-from rpiomega.node.board import Board
-from rpiomega.node.doctor import stored_files
 
 RECORD = AppRecord(NOW, 300, ingress_option="diary", version=VERSION, node="pi2", auto_update=True)
 DAMAGE = {
@@ -115,7 +114,7 @@ def test_a_damaged_list_is_not_started_afresh(secrets, tmp_path, content):
         history.path_of(secrets, "blog"): lambda: history.append(secrets, "blog", entry, VERSION_ID),
         placements: lambda: placement_history.add(placements, "pi3", secrets),
         record_store.history_path(secrets, "blog", "sources-summary.json"): partial(read_summary, secrets, "blog"),
-        unattended.PATH: unattended.read,
+        update_journal.PATH: update_journal.read,
         repositories.RECORD: lambda: repositories.record_urls(".", ["rest:https://pi1/pi2"]),
         volume.journal_path(DIRS, "front_db"): lambda: volume.finish(None, "front_db", DIRS),
     }

@@ -11,17 +11,17 @@ from types import SimpleNamespace
 import pytest
 from simulated_docker import SimulatedNode
 
-from omega.apps.node import first_release, journal, kept, requirements, runtime
-from omega.apps.node.checkpoints import store
+from omega.apps.data import kept, store
 from omega.apps.records import history, placement_history, record_store, supervisor_service
+from omega.apps.run import first_release, journal, requirements, runtime
 from omega.backup import facts as backup_facts
 from omega.backup import modes
 from omega.backup.settings import BackupSettings
-from omega.core import layout, mounts
+from omega.board.site import check
+from omega.board.site import file as site_file
 from omega.plans import deploy, rollback
-from omega.site import check
-from omega.site import file as site_file
-from rpiomega.actions import master_archive
+from omega.system import layout, mounts
+from rpiomega.backup import master_archive
 from rpiomega.backup.archive import encrypted
 from rpiomega.remote.session import Session
 from rpiomega.site import load
@@ -262,7 +262,8 @@ def test_an_interrupted_rollback_gets_its_data(node):
     assert (node.root / "photos/one.jpg").read_text() == "second version"
 
 
-def test_a_supervisor_that_is_still_running_finds_its_program():
-    command = [sys.executable, "-BEs", "-m", "omega.apps.supervisor"]
+@pytest.mark.parametrize("name", ["omega.apps.supervisor", "omega.apps.node.supervisor"])
+def test_a_supervisor_that_is_still_running_finds_its_program(name):
+    command = [sys.executable, "-IB", "omega/run.py", name]
     done = subprocess.run(command, cwd=ROOT / "_utils", capture_output=True, text=True, timeout=60, check=False)
-    assert "omega/apps/node/supervisor.py" in done.stderr  # which lacks its arguments
+    assert "omega/apps/run/supervisor.py" in done.stderr  # which lacks its arguments

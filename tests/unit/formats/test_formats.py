@@ -16,13 +16,13 @@ import stored_formats
 import yaml
 from stored_formats import EXAMPLES
 
-from omega.apps.node import assignment, inspection, journal, runtime, supervisor
-from omega.apps.node.checkpoints import store as checkpoints
-from omega.core import files, formats
-from omega.core.errors import Failure
+from omega.apps.data import store as checkpoints
+from omega.apps.run import assignment, inspection, journal, runtime, supervisor
+from omega.board.site import file as site_file
 from omega.replication.daemon import Daemon
 from omega.replication.protocol import Timing
-from omega.site import file as site_file
+from omega.system import files, formats
+from omega.system.errors import Failure
 from rpiomega import __version__
 from rpiomega.site import Site
 from rpiomega.site.describe import describe

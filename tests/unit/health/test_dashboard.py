@@ -16,23 +16,23 @@ import yaml
 from click.testing import CliRunner
 from fake_node import FakeNode
 
-from omega.apps.naming import folder_of
-from omega.apps.state import ServiceState
-from omega.core import events, local_api, schema
+from omega.agent.board import Board
+from omega.agent.errors import StepError
+from omega.apps.model.naming import folder_of
+from omega.apps.model.state import ServiceState
+from omega.backup.jobs import read_backup_state
+from omega.board import usage
+from omega.health.facts.cluster import ClusterStatus, read_cluster_status
+from omega.health.monitoring.alerts import MonitoringHealth, read_monitoring_health
+from omega.health.monitoring.history import History, PastAlert, read_metric_history
 from omega.repository.backup_requests import BackupRequest
+from omega.system import events, local_api, schema
 from rpiomega.commands import cli
 from rpiomega.errors import BadInput, NodeError
 from rpiomega.health import site_outline
 from rpiomega.health.dashboard import apps, facts, gauges, login, page, server, timeline, workstation
-from rpiomega.health.finding import grouped
 from rpiomega.health.status.evaluate import evaluate
-from rpiomega.node import usage
-from rpiomega.node.board import Board
-from rpiomega.node.errors import StepError
-from rpiomega.node.steps.alerts import MonitoringHealth, read_monitoring_health
-from rpiomega.node.steps.backup import read_backup_state
-from rpiomega.node.steps.cluster import ClusterStatus, read_cluster_status
-from rpiomega.node.steps.history import History, PastAlert, read_metric_history
+from rpiomega.output.finding import grouped
 from rpiomega.remote.node import Node
 from rpiomega.remote.session import Session
 
@@ -379,7 +379,7 @@ def test_without_history_only_the_plots_are_missing(nodes, site_file, more):
 def test_a_prometheus_that_does_not_respond_is_an_error_of_the_step(monkeypatch):
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
-        monkeypatch.setattr("omega.monitoring.prometheus.ADDRESS", f"http://127.0.0.1:{closed.getsockname()[1]}")
+        monkeypatch.setattr("omega.health.monitoring.prometheus.ADDRESS", f"http://127.0.0.1:{closed.getsockname()[1]}")
         with pytest.raises(StepError):
             gauges.READ_HISTORY.on(Board()).result()
 

@@ -9,7 +9,7 @@ import threading
 import dashboard_data as data
 import pytest
 
-from omega.core.polling import until
+from omega.system.polling import until
 from rpiomega.health.dashboard import icon_cache, icon_search, server
 
 PNG = b"\x89PNG\r\n\x1a\n"

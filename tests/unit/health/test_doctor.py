@@ -11,16 +11,16 @@ import claims
 import pytest
 from rich.console import Console
 
-from omega.core import files, layout, mounts, schema
+from omega.agent.board import Board
+from omega.backup.status import BackupState
+from omega.health.facts import ports as board_ports
+from omega.health.facts import storage, system
+from omega.health.facts.doctor import BoardFacts
+from omega.health.facts.ports import Endpoint
+from omega.system import files, layout, mounts, schema
 from rpiomega.health.doctor import ports, power, report, run
 from rpiomega.health.doctor.evaluate import evaluate
-from rpiomega.health.finding import Finding
-from rpiomega.node.backup import BackupState
-from rpiomega.node.board import Board
-from rpiomega.node.doctor import ports as board_ports
-from rpiomega.node.doctor import storage, system
-from rpiomega.node.doctor.ports import Endpoint
-from rpiomega.node.steps.doctor import BoardFacts
+from rpiomega.output.finding import Finding
 from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import Settings, SshError
 from rpiomega.site.backup import Backup

@@ -9,19 +9,19 @@ import pytest
 from click.testing import CliRunner
 from rich.console import Console
 
-from omega.apps.naming import SERVICES_LABEL, label_of
-from omega.core import dockerd, routes, schema
+from omega.apps.model.naming import SERVICES_LABEL, label_of
+from omega.backup.status import BackupState
+from omega.cluster.services import service_states
+from omega.health.facts.cluster import ClusterStatus, read_cluster_status
+from omega.health.monitoring.alerts import MonitoringHealth
 from omega.repository.backup_requests import BackupRequest
+from omega.system import dockerd, routes, schema
 from rpiomega import __version__
-from rpiomega.cloud.driver import CloudError, Instance
-from rpiomega.cloud.inventory import CloudInventory
 from rpiomega.commands import cli
 from rpiomega.errors import NodeError, Refused
 from rpiomega.health.status import evaluate, gather, render, view
-from rpiomega.node.backup import BackupState
-from rpiomega.node.steps import services
-from rpiomega.node.steps.alerts import MonitoringHealth
-from rpiomega.node.steps.cluster import ClusterStatus, read_cluster_status
+from rpiomega.remote.cloud.driver import CloudError, Instance
+from rpiomega.remote.cloud.inventory import CloudInventory
 from rpiomega.remote.ssh import SshError
 from rpiomega.site.backup import Backup
 from rpiomega.site.schema import Site, SiteNode
@@ -639,7 +639,7 @@ def test_a_node_in_maintenance_is_a_note_until_the_maintenance_expires(site, fac
 def test_services_waiting_for_a_node_in_maintenance_are_part_of_its_note(site, facts):
     label = "node.labels.rpiomega.maintenance==id-w"
     spec = {"Name": "db", "Mode": {}, "TaskTemplate": {"Placement": {"Constraints": ["node.role==worker", label]}}}
-    waits = vars(services.service({"ID": "1", "Spec": spec, "ServiceStatus": {"DesiredTasks": 1}}, [], []))
+    waits = vars(service_states.service({"ID": "1", "Spec": spec, "ServiceStatus": {"DesiredTasks": 1}}, [], []))
     for name in ("m", "a", "b"):
         facts[name]["deployed"] = {"db": waits, "web": {"running": 1, "desired": 2}}
         facts[name]["consul"]["maintenance"] = {"w": {"since": "2026-01-02T10:00:00Z", "node_id": "id-w"}}
@@ -709,7 +709,7 @@ def test_a_completed_service_gets_the_command_that_restarts_it(site, facts):
         | {"Status": {"State": state, "Err": error, "Timestamp": f"2026-01-0{day + 1}T00:00:00Z"}}
         for day, state, error in ((1, "failed", "non-zero exit (137)"), (2, "complete", ""))
     ]
-    facts["a"]["deployed"] = {"web": vars(services.service(entry, tasks, []))}
+    facts["a"]["deployed"] = {"web": vars(service_states.service(entry, tasks, []))}
     (finding,) = evaluate_facts(site, facts)[1].values()
     assert ("137" in finding.message, "--force web" in finding.hint) == (False, True)
 
@@ -736,7 +736,9 @@ def test_a_crash_loop_is_reported_while_its_task_is_running(site, facts, states,
     ends = [age + number * lifetime for number in reversed(range(len(states)))]
     tasks = [task(state, end + lifetime, end, "web:1") for state, end in zip(states, ends)]
     entry = {"ID": "1", "Spec": {"Mode": {}, "TaskTemplate": {}}, "ServiceStatus": {"DesiredTasks": 1}}
-    facts["a"]["deployed"] = {"web": vars(services.service(entry, [*tasks, task("running", age, age, image)], []))}
+    facts["a"]["deployed"] = {
+        "web": vars(service_states.service(entry, [*tasks, task("running", age, age, image)], []))
+    }
     findings = [(each.hint, "exit (3)" in each.message) for each in evaluate_facts(site, facts)[1].values()]
     assert findings == ([("rpiomega logs web", True)] if is_reported else [])
 
@@ -751,7 +753,7 @@ def test_the_moves_of_an_app_are_no_crash_loop(nodes, is_reported):
 
     spec = {"Mode": {}, "TaskTemplate": {}, "Labels": {SERVICES_LABEL: "web"}}
     entry = {"ID": "1", "Spec": spec, "ServiceStatus": {"DesiredTasks": 1}}
-    assert services.service(entry, [task(*each) for each in enumerate(nodes)], []).crash_looping == is_reported
+    assert service_states.service(entry, [task(*each) for each in enumerate(nodes)], []).crash_looping == is_reported
 
 
 def test_a_service_that_was_killed_for_lack_of_memory_is_named_although_it_runs_again(site, facts):
@@ -817,7 +819,7 @@ def test_a_first_backup_warns_only_if_it_is_overdue_or_has_failed(site, facts, w
 def without_tasks(facts, name, labels, mode):
     """A service of which Swarm wants no task."""
     entry = {"ID": "1", "Spec": {"Mode": mode, "TaskTemplate": {}, "Labels": labels}, "ServiceStatus": {}}
-    facts["a"]["deployed"] = {name: vars(services.service(entry, [], []))}
+    facts["a"]["deployed"] = {name: vars(service_states.service(entry, [], []))}
 
 
 @pytest.mark.parametrize(("is_active", "hint"), [(False, "--availability active id-m"), (True, "rpiomega apply")])

@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from omega.core.polling import until
+from omega.system.polling import until
 from rpiomega_lab import builds, phases
 from rpiomega_lab import demo as demo_commands
 from rpiomega_lab.engine import LabError

@@ -19,16 +19,17 @@ from simulated_apps import (
     version_of,
 )
 
-from omega.apps.node.checkpoints.model import COPY, Proposal
-from omega.apps.node.images import images, update_check
-from omega.apps.node.images.images import Resolution
-from omega.apps.node.images.registry_errors import NOT_FOUND, UNREACHABLE, RegistryProblem
-from omega.apps.node.release import Activation
-from omega.apps.state import UNHEALTHY, AppState, ServiceState
-from omega.core import clock, events, files, layout
-from omega.core.errors import Failure
-from omega.master.unattended import journal, run
+from omega.apps.data.model import COPY, Proposal
+from omega.apps.images import images, update_check
+from omega.apps.images.images import Resolution
+from omega.apps.images.registry_errors import NOT_FOUND, UNREACHABLE, RegistryProblem
+from omega.apps.model.state import UNHEALTHY, AppState, ServiceState
+from omega.apps.records import update_journal
+from omega.apps.run.release import Activation
+from omega.master.unattended import run
 from omega.master.unattended.policy import DAY
+from omega.system import clock, events, files, layout
+from omega.system.errors import Failure
 
 UPDATED, SKIPPED, FAILED = "ok", "warning", "error"  # the severities of the messages
 
@@ -44,7 +45,7 @@ class Home(SimulatedCluster):
 
     def __init__(self, min_age=0):
         super().__init__(record_of(version_of(), auto_update=True))
-        files.remove(journal.PATH)
+        files.remove(update_journal.PATH)
         self.settings = run.UpdateSettings("omega", "05:00-06:00", min_age, "m")
         self.notices = {}
         self.configs = {}  # by image
@@ -88,7 +89,7 @@ def machine(tmp_path, monkeypatch):
     monkeypatch.setattr(time, "strftime", lambda pattern, *_: strftime(pattern, time.gmtime(Home.now)))
     monkeypatch.setattr(clock, "synchronised", lambda: True)
     monkeypatch.setattr("os.fsync", lambda _: None)
-    monkeypatch.setattr(journal, "PATH", str(tmp_path / "journal"))
+    monkeypatch.setattr(update_journal, "PATH", str(tmp_path / "journal"))
     monkeypatch.setattr(events, "PATH", str(tmp_path / "events"))
     monkeypatch.setattr(layout, "APP_VERSIONS", str(tmp_path))
     monkeypatch.setattr(layout, "SECRETS", str(tmp_path))
@@ -173,8 +174,8 @@ def test_without_receivers_the_events_and_status_tell_until_the_owner_has_update
     home.nights(2)
     assert [event.severity for event in events.read(events.PATH)] == [FAILED]
     for image, problems in ((OLD, 1), (NEW, 0)):
-        journal.record_store.save(layout.SECRETS, APP, record_of(version_of(image), auto_update=True).to_text())
-        assert len(journal.open_problems()) == problems
+        update_journal.record_store.save(layout.SECRETS, APP, record_of(version_of(image), auto_update=True).to_text())
+        assert len(update_journal.open_problems()) == problems
 
 
 def test_an_update_waits_while_its_checkpoint_would_lack_some_of_the_apps_own_data():

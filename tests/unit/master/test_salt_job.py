@@ -10,12 +10,12 @@ import pytest
 from simulated_apps import ADDRESSES, APP, record_of, version_of
 
 from omega.apps.records import in_progress, record_store
-from omega.core import execution, job, layout
-from omega.core.errors import Failure, Refused
 from omega.master import channel
 from omega.master.cluster import PlanRunner
 from omega.plans.base import Operation, Plan, Question
 from omega.plans.cluster import Cluster, SiteFacts
+from omega.system import execution, job, layout
+from omega.system.errors import Failure, Refused
 
 RECORD = record_of(version_of())
 

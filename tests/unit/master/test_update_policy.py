@@ -5,14 +5,14 @@ import dataclasses
 import pytest
 from simulated_apps import record_of, version_of
 
-from omega.apps.node.images import tag_history
-from omega.apps.node.images.tag_history import TagObservation
-from omega.core.errors import BadInput
+from omega.apps.images import tag_history
+from omega.apps.images.tag_history import TagObservation
 from omega.master.unattended import policy
 from omega.master.unattended.policy import Candidate
 from omega.plans.gate import restored_record
-from rpiomega.actions.deploy.run import wants_auto_update
-from rpiomega.apps import compose
+from omega.system.errors import BadInput
+from rpiomega.apps.deploy.run import wants_auto_update
+from rpiomega.apps.project import compose
 
 
 @pytest.mark.parametrize(

@@ -8,11 +8,11 @@ from dataclasses import replace
 import pytest
 from simulated_apps import SimulatedCluster, record_of, version_of
 
-from omega.apps.node import url_probe
-from omega.core import job
-from omega.core.errors import Refused
-from omega.core.urls import Answer
+from omega.apps.run import url_probe
+from omega.apps.run.urls import Answer
 from omega.plans import endpoints
+from omega.system import job
+from omega.system.errors import Refused
 
 ROUTES = ["https://shop.local", "https://shop.example.org"]
 PORTS = ["http://192.0.2.1:8080", "https://[::1]:8443", "tcp://192.0.2.1:5432"]

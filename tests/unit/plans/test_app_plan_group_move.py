@@ -22,17 +22,17 @@ from simulated_apps import (
     version_of,
 )
 
-from omega.apps import naming
-from omega.apps.node import journal
-from omega.apps.node.checkpoints.model import Proposal
-from omega.apps.node.placement import Placement, SwarmListing
-from omega.apps.node.preflight import NodeReport
-from omega.apps.node.replicas import AUTO
-from omega.apps.state import AppState
-from omega.apps.trees import Tree
-from omega.core.errors import Failure, Refused
-from omega.core.urls import Answer
+from omega.apps.data.model import Proposal
+from omega.apps.model import naming
+from omega.apps.model.state import AppState
+from omega.apps.model.trees import Tree
+from omega.apps.run import journal
+from omega.apps.run.placement import Placement, SwarmListing
+from omega.apps.run.preflight import NodeReport
+from omega.apps.run.replicas import AUTO
+from omega.apps.run.urls import Answer
 from omega.plans import move as move_plan
+from omega.system.errors import Failure, Refused
 
 MQTT = {"name": "mqtt"}
 APPS = {"mosquitto", "client"}

@@ -27,16 +27,16 @@ from simulated_apps import (
     version_of,
 )
 
-from omega.apps import passes as copy_passes
-from omega.apps.node.preflight import NodeReport
-from omega.apps.node.replicas import AUTO, PoolState, Replicas, ReplicaState
-from omega.apps.node.transfer.directory import DirectoryState
-from omega.apps.node.transfer.rsync import RESERVE
-from omega.apps.node.transfer.tree import Checksum
-from omega.apps.trees import Tree
-from omega.core.errors import BadInput, Failure, Refused
+from omega.apps.data import passes as copy_passes
+from omega.apps.migrate.directory import DirectoryState
+from omega.apps.migrate.rsync import RESERVE
+from omega.apps.migrate.tree import Checksum
+from omega.apps.model.trees import Tree
+from omega.apps.run.preflight import NodeReport
+from omega.apps.run.replicas import AUTO, PoolState, Replicas, ReplicaState
 from omega.plans import copier
 from omega.plans.move import MoveFacts, NodeFacts, plan_move, prepare
+from omega.system.errors import BadInput, Failure, Refused
 
 EMPTY = DirectoryState(FOLDER, free=2**40)
 

@@ -3,16 +3,16 @@
 import pytest
 from simulated_apps import ADDRESSES, APP, NEW, OLD, TIMEOUT, SimulatedCluster, record_of, version_of
 
-from omega.apps.node import saved_routes
-from omega.apps.node.checkpoints.model import REPLACED
-from omega.apps.node.kept import KeptData
-from omega.apps.node.replicas import AUTO, PoolState, Replicas, ReplicaState
-from omega.core.errors import BadInput, Refused
+from omega.apps.data.kept import KeptData
+from omega.apps.data.model import REPLACED
+from omega.apps.run import saved_routes
+from omega.apps.run.replicas import AUTO, PoolState, Replicas, ReplicaState
 from omega.plans import kept
 from omega.plans.cluster import SiteFacts
 from omega.plans.move_replica import SwitchPrimary
 from omega.plans.override import plan_override
 from omega.replication import direct_routes
+from omega.system.errors import BadInput, Refused
 
 SITE = SiteFacts(ADDRESSES, managers=list(ADDRESSES), has_pools=True)
 LABELS = {

@@ -21,17 +21,17 @@ from simulated_apps import (
 from test_app_plan_move import move
 from test_app_plans import assert_runs, deploy, deployed, restore, update, writers
 
-from omega.apps.node.checkpoints.model import COPY, FAILED, Checkpoint, Proposal
-from omega.apps.node.images.images import Resolution
-from omega.apps.node.preflight import NodeReport
-from omega.apps.ownership import LIBRARY, OWN
+from omega.apps.data.model import COPY, FAILED, Checkpoint, Proposal
+from omega.apps.images.images import Resolution
+from omega.apps.model.ownership import LIBRARY, OWN
 from omega.apps.records import history, record_store
-from omega.core.errors import BadInput, Refused
+from omega.apps.run.preflight import NodeReport
 from omega.plans import kept
 from omega.plans.deploy import DeployFacts, plan_deploy, with_removed
 from omega.plans.facts import read_images
 from omega.plans.rollback import RollbackRequest, gather_rollback, plan_rollback, read_versions
 from omega.plans.update import UpdateOptions, gather_app
+from omega.system.errors import BadInput, Refused
 
 NEWEST = f"{TAG}@sha256:{'3' * 64}"
 

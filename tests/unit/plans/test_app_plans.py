@@ -23,24 +23,24 @@ from simulated_apps import (
     version_of,
 )
 
-from omega.apps.node.checkpoints.libraries import UNDECIDED
-from omega.apps.node.images.images import Resolution
-from omega.apps.node.images.registry_errors import NOT_FOUND, UNREACHABLE, RegistryProblem
-from omega.apps.node.preflight import NodeReport
-from omega.apps.node.release import Activation
-from omega.apps.node.replicas import AUTO
-from omega.apps.ownership import LIBRARY, OWN
+from omega.apps.data.libraries import UNDECIDED
+from omega.apps.images.images import Resolution
+from omega.apps.images.registry_errors import NOT_FOUND, UNREACHABLE, RegistryProblem
+from omega.apps.model.ownership import LIBRARY, OWN
 from omega.apps.records.placement_history import Assignment
 from omega.apps.records.record_store import StackRecord
-from omega.core import routes
-from omega.core.errors import Failure, Refused
-from omega.core.service_data import LABEL, VOLUME, Data
+from omega.apps.run.preflight import NodeReport
+from omega.apps.run.release import Activation
+from omega.apps.run.replicas import AUTO
 from omega.plans.deploy import DeployFacts, describe_changes, plan_deploy, with_proposal, with_removed, with_uses
 from omega.plans.facts import read_running_state, reconcile, resolve_images, with_declared_volumes
 from omega.plans.gate import admit, restored_record
 from omega.plans.remove import RemovalFacts, plan_removal
 from omega.plans.restore import AppRestoreOptions, prepare
 from omega.plans.update import UpdateOptions, gather_app, gather_stack, plan_update
+from omega.system import routes
+from omega.system.errors import Failure, Refused
+from omega.system.service_data import LABEL, VOLUME, Data
 
 NEW_RECORD = record_of(version_of(NEW), route="store")
 SOURCES = {f"{FOLDER}/changed": b"1", f"{FOLDER}/unchanged": b"2"}

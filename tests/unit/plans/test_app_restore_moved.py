@@ -7,16 +7,16 @@ from unittest.mock import Mock
 import pytest
 from simulated_apps import APP, FAULTS, FOLDER, OLD, TIMEOUT, SimulatedCluster, failing_runs, record_of, version_of
 
-from omega.apps import naming
-from omega.apps.node.preflight import NodeReport
-from omega.apps.node.replicas import AUTO
+from omega.apps.model import naming
 from omega.apps.records import placement_history, record_store
 from omega.apps.records.placement_history import AppBackup
-from omega.core.errors import Refused
+from omega.apps.run.preflight import NodeReport
+from omega.apps.run.replicas import AUTO
 from omega.plans import backups
 from omega.plans.restore import AppRestoreOptions, prepare
-from rpiomega.actions.deploy import records
-from rpiomega.actions.deploy import restore as action
+from omega.system.errors import Refused
+from rpiomega.apps import records
+from rpiomega.backup import restore_app
 
 BACKUP = AppBackup("a", "a", "disk", 100.0, ["0"], 1, [])
 
@@ -75,13 +75,13 @@ def test_a_replaced_node_gets_an_app_that_it_had_not_backed_up(monkeypatch, has_
     cluster.record = replace(cluster.record, node="b")
     cluster.labels = {naming.label_of(APP): "b"} if has_older_data else {}
     cluster.execute = lambda plan: plan.run(cluster)
-    monkeypatch.setattr(action, "SshCluster", lambda session: cluster)
+    monkeypatch.setattr(restore_app, "SshCluster", lambda session: cluster)
     monkeypatch.setattr(records, "read", lambda session: {APP: cluster.record})
-    assert action.restore_moved_apps(None, ["m"], 200) == []
-    assert action.restore_moved_apps(None, ["b"], 50) == []
+    assert restore_app.restore_moved_apps(None, ["m"], 200) == []
+    assert restore_app.restore_moved_apps(None, ["b"], 50) == []
     assert not cluster.nodes["b"].data
 
-    problems = action.restore_moved_apps(None, ["b"], 200)
+    problems = restore_app.restore_moved_apps(None, ["b"], 200)
     if has_older_data:
         assert f"rpiomega restore app {APP} " in problems[0]
         assert not cluster.nodes["b"].data
@@ -95,9 +95,9 @@ def test_a_replaced_node_does_not_get_an_app_that_runs_elsewhere(monkeypatch, ho
     cluster = lost(replicate=AUTO)
     cluster.labels = {naming.label_of(APP): holder}
     cluster.down = set(down)
-    monkeypatch.setattr(action, "SshCluster", lambda session: cluster)
+    monkeypatch.setattr(restore_app, "SshCluster", lambda session: cluster)
     monkeypatch.setattr(records, "read_texts", lambda session: {APP: cluster.record.to_text()})
-    assert (FOLDER in action.data_of_other_nodes(None, "a")) == is_skipped
+    assert (FOLDER in restore_app.data_of_other_nodes(None, "a")) == is_skipped
 
 
 def test_the_master_remembers_an_apps_nodes_beyond_its_removal(tmp_path, monkeypatch):
@@ -122,5 +122,5 @@ def test_a_new_card_may_get_only_the_paths_that_its_own_apps_write(monkeypatch):
     mounts.append({"type": "bind", "source": "/etc/ssh", "target": "/keys", "read_only": True})
     next(iter(record.version.services.values()))["volumes"] = mounts
     monkeypatch.setattr(records, "read_texts", lambda session: {APP: record.to_text(), "damaged": "{"})
-    assert [path for path in action.allowed_paths(None, "a") if not path.startswith(FOLDER)] == ["/etc/pihole"]
-    assert not action.allowed_paths(None, "b")
+    assert [path for path in restore_app.allowed_paths(None, "a") if not path.startswith(FOLDER)] == ["/etc/pihole"]
+    assert not restore_app.allowed_paths(None, "b")

@@ -6,10 +6,10 @@ from dataclasses import asdict, replace
 import pytest
 from simulated_apps import APP, NEW, OLD, PHOTOS, SimulatedCluster, bind, record_of, version_of
 
-from omega.apps import exposure, naming
-from omega.apps.permissions import ROOT
+from omega.apps.model import exposure, naming
+from omega.apps.model.permissions import ROOT
+from omega.apps.model.version import Forward
 from omega.apps.records import in_progress
-from omega.apps.version import Forward
 from omega.plans import gate
 from omega.plans.facts import reconcile
 

@@ -17,14 +17,14 @@ from simulated_apps import (
     version_of,
 )
 
-from omega.apps.node.checkpoints.model import ASIDE, Checkpoint
-from omega.apps.node.importing import originals
-from omega.apps.node.release import Activation
-from omega.apps.node.transfer.tree import Changes, Checksum
-from omega.apps.trees import Tree
-from omega.core.errors import Failure
+from omega.apps.data.model import ASIDE, Checkpoint
+from omega.apps.migrate import originals
+from omega.apps.migrate.tree import Changes, Checksum
+from omega.apps.model.trees import Tree
+from omega.apps.run.release import Activation
 from omega.plans.cluster import Cluster
 from omega.plans.importing import Newcomer, Transfer, plan_import
+from omega.system.errors import Failure
 
 
 class Machines(Cluster):

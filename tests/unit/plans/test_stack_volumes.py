@@ -1,12 +1,12 @@
-"""A stack's services get the volumes that their images declare. tests/modules/swarm has the move of present data."""
+"""A stack's services get the volumes that their images declare. tests/modules/cluster has the move of present data."""
 
 import contextlib
 from types import SimpleNamespace
 
 import pytest
 
-from omega.apps.node import task_volumes
-from omega.apps.node.images import images
+from omega.apps.data import task_volumes
+from omega.apps.images import images
 from omega.apps.records.record_store import StackRecord
 from omega.plans import attempt, stack, stack_volumes
 

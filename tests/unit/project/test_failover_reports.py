@@ -9,13 +9,13 @@ import pytest
 from fake_app import APP
 from simulated_managers import TIMING, Cluster, DirectoryPool
 
-from omega.apps import naming
-from omega.apps.node import journal, lease, replicas
-from omega.apps.node.replicas import AUTO, MANUAL, Loss, PoolState, ReplicaState
-from omega.apps.node.runtime import App, AppError
-from omega.core import events, layout
-from omega.monitoring import collector
-from omega.names import daemon as names
+from omega.apps.model import naming
+from omega.apps.run import journal, lease, replicas
+from omega.apps.run.replicas import AUTO, MANUAL, Loss, PoolState, ReplicaState
+from omega.apps.run.runtime import App, AppError
+from omega.health.monitoring import collector
+from omega.ingress import daemon as names
+from omega.system import events, layout
 from rpiomega.health.dashboard import page, server
 from rpiomega.health.status.evaluate import evaluate
 

@@ -88,7 +88,7 @@ def test_each_python_on_a_node_is_isolated():
         ("a.py", 'run([f"{home}/bin/python", "@-m", "pip"])'),
         ("a.py", 'run([sys.executable, "@/tmp/script"])'),
         ("a.py", 'SCRIPT = """\\\n#!/usr/bin/python3@\nimport os"""'),
-        ("a.service", "ExecStart=/usr/bin/python3@-Es -m omega.names.daemon"),
+        ("a.service", "ExecStart=/usr/bin/python3@-Es -m omega.ingress.daemon"),
         ("a.service", "ExecStart=/usr/bin/python3@{{ programs }}/omega/run.py"),
         ("a.sh", 'sudo python3 -X utf8@"$folder/node.pyz"'),
         ("a.sh", "python3@- <<EOF"),

@@ -13,8 +13,8 @@ import pytest
 import yaml
 from packaging.requirements import Requirement
 
+from omega.board.formula import formula_tree
 from rpiomega import __version__, manual, revision
-from rpiomega.node import formula_tree
 from rpiomega.remote import agent
 
 ROOT = installed.ROOT
@@ -88,7 +88,7 @@ def test_only_an_intel_mac_is_kept_at_its_last_wheel_of_cryptography(rpiomega, p
 
 
 def test_the_master_gets_the_packaged_formula_as_a_reproducible_commit(python, tmp_path, monkeypatch):
-    program = "import pathlib; from rpiomega import revision; from rpiomega.provision import formula; "
+    program = "import pathlib; from rpiomega import revision; from rpiomega.setup import formula; "
     program += "own = formula.find(); own.bundle(pathlib.Path.cwd(), 'main'); print(own.commit, revision.digest())"
     commit, digest = run(python, "-c", program, cwd=tmp_path).split()
     master = tmp_path / "master"

@@ -11,13 +11,13 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from omega.core import apt_rules, layout
-from omega.core.polling import until
+from omega.agent.call import Call
+from omega.board.clock import Clock
+from omega.board.salt.keys import read_fingerprint, read_minion_keys
+from omega.board.sources import ConfigureSources
+from omega.system import apt_rules, layout
+from omega.system.polling import until
 from rpiomega.errors import NodeError, Stopped
-from rpiomega.node.steps.call import Call
-from rpiomega.node.steps.clock import Clock
-from rpiomega.node.steps.keys import read_fingerprint, read_minion_keys
-from rpiomega.node.steps.sources import ConfigureSources
 from rpiomega.remote import agent
 from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Settings, SshError
@@ -153,8 +153,8 @@ def extend_agent(monkeypatch):
     monkeypatch.setattr(agent, "zipapp", agent.zipapp.__wrapped__)
 
     def extend(code):
-        keys = sources["rpiomega/node/steps/keys.py"] + code.encode()
-        monkeypatch.setattr(agent, "_sources", lambda: {**sources, "rpiomega/node/steps/keys.py": keys})
+        keys = sources["omega/board/salt/keys.py"] + code.encode()
+        monkeypatch.setattr(agent, "_sources", lambda: {**sources, "omega/board/salt/keys.py": keys})
 
     return extend
 

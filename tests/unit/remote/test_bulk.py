@@ -12,13 +12,14 @@ import click
 import pytest
 from rich.console import Console
 
-from omega.core.polling import until
+from omega.system.polling import until
 from rpiomega.errors import NodeError, NodesFailed, Stopped
-from rpiomega.provision.keys import Key, fail_unusable
+from rpiomega.output import report, terminal
 from rpiomega.remote import bulk as bulks
-from rpiomega.remote import report, terminal, titles
 from rpiomega.remote import session as sessions
+from rpiomega.remote import titles
 from rpiomega.remote.bulk import Bulk
+from rpiomega.setup.keys import Key, fail_unusable
 from rpiomega.site import SiteNode, salt_folders
 
 DONE = {"event": "done", "step": "hostname", "status": "changed", "seconds": 0, "diff": [], "notes": []}

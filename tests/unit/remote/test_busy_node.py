@@ -7,15 +7,14 @@ import time
 
 import pytest
 
-from omega.consul.client import Client
-from omega.core import process, timer
-from omega.core.polling import InProgress, NotYet, TimedOut, until
-from omega.core.timer import MAX_EXTENSION
-from rpiomega.node import api
-from rpiomega.node.board import Board
-from rpiomega.node.shell import Shell
-from rpiomega.node.steps import salt_call
-from rpiomega.node.steps.cluster import read_cluster_status
+from omega.agent import api, salt_call
+from omega.agent.board import Board
+from omega.agent.shell import Shell
+from omega.cluster.consul.client import Client
+from omega.health.facts.cluster import read_cluster_status
+from omega.system import process, timer
+from omega.system.polling import InProgress, NotYet, TimedOut, until
+from omega.system.timer import MAX_EXTENSION
 from rpiomega.remote.bulk import Row
 
 CORES = 4

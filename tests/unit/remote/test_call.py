@@ -8,19 +8,19 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from systemd_node import TIMEOUT, SaltNode
 
-from omega.core import job
-from rpiomega.actions.states import apply_states
+from omega.agent.salt_call import JOBS
+from omega.system import job
 from rpiomega.errors import CallError, NodeError, Stopped
-from rpiomega.node.steps.salt_call import JOBS
 from rpiomega.remote.node import Node
+from rpiomega.remote.states import apply_states
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="namespaces are made by root")
 
 MODULE = """
 import os, pathlib, signal
-from omega.core import execution, job
-from omega.core.errors import ClassifiedFailure
-from omega.core.polling import until
+from omega.system import execution; from omega.system import job
+from omega.system.errors import ClassifiedFailure
+from omega.system.polling import until
 
 def echo(value, timeout):
     job.progress("echoing", percent=50)

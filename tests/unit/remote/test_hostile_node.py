@@ -7,14 +7,14 @@ import pytest
 import yaml
 from click.testing import CliRunner
 
+from omega.board import mark
+from omega.board.salt.keys import read_fingerprint
 from rpiomega.commands import cli
 from rpiomega.errors import NodeError
-from rpiomega.node import mark
-from rpiomega.node.steps.keys import read_fingerprint
-from rpiomega.provision import prepare
 from rpiomega.remote import agent, boundary, known_hosts, ssh
 from rpiomega.remote import node as nodes
 from rpiomega.remote.node import Node
+from rpiomega.setup import prepare
 
 MASTER, WORKER = "127.0.0.1", "127.0.0.2"
 ESCAPES = "\x1b]52;c;eA==\x07\x9b2J\u202e\r\nforged: line [/bold] [link=x]"

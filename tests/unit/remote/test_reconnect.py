@@ -5,10 +5,10 @@ import time
 
 import pytest
 
+from omega.board.network.static_address import ConfigureNetwork, NetworkResult
 from rpiomega.errors import NodeError, Stopped
-from rpiomega.node.steps.network import ConfigureNetwork, NetworkResult
-from rpiomega.provision import static_address
-from rpiomega.provision.reboot import identity, wait_back
+from rpiomega.setup import static_address
+from rpiomega.setup.reboot import identity, wait_back
 
 HERE = "127.0.0.1"
 MOVE = ConfigureNetwork(address="192.0.2.7", prefix=24, gateway="192.0.2.1")

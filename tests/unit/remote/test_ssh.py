@@ -20,9 +20,9 @@ from click.testing import CliRunner
 from rpiomega.commands import cli
 from rpiomega.errors import Stopped
 from rpiomega.health.verify import checks
-from rpiomega.provision import prepare
 from rpiomega.remote import ssh, ssh_config
 from rpiomega.remote.ssh import Settings, SshError, classify, shell
+from rpiomega.setup import prepare
 
 HERE = "127.0.0.1"
 

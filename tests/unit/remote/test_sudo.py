@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from omega.core import files
+from omega.system import files
 from rpiomega.remote import reach, sudo
 from rpiomega.remote.ssh import SshError
 

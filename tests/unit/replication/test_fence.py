@@ -4,10 +4,10 @@ import json
 import signal
 import subprocess
 
-from omega.apps import naming
-from omega.apps.node import local_names
-from omega.core import layout
+from omega.apps.model import naming
+from omega.apps.run import local_names
 from omega.replication import fence
+from omega.system import layout
 
 
 def test_the_fence_closes_a_gate_with_certificates_and_kills_its_container(tmp_path, monkeypatch):

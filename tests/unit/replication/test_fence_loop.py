@@ -9,10 +9,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from omega.apps import naming
-from omega.apps.node import lease
-from omega.core import layout
+from omega.apps.model import naming
+from omega.apps.run import lease
 from omega.replication import fence
+from omega.system import layout
 
 WEB = 2
 SUPERVISOR = 3

@@ -12,21 +12,20 @@ from click.testing import CliRunner
 from fake_node import FakeNode
 from site_problems import kinds, on_workstation
 
-from omega.apps.node import control, lease, replicas
-from omega.apps.node.replicas import PoolState, ReplicaState
+from omega.apps.model.state import STOPPED, AppState, ServiceState
 from omega.apps.records import record_store
 from omega.apps.records.record_store import AppRecord
-from omega.apps.state import STOPPED, AppState, ServiceState
-from rpiomega.actions import replication
-from rpiomega.actions.deploy import lock, records
-from rpiomega.actions.deploy import run as deploy
-from rpiomega.apps import app, compose
+from omega.apps.run import control, lease, replicas
+from omega.apps.run.replicas import PoolState, ReplicaState
+from omega.cluster.services.service_list import NodeDetails, ServiceList, list_swarm_services
+from omega.health.facts.cluster import ClusterStatus
+from rpiomega.apps import lock, records, replication
+from rpiomega.apps.deploy import run as deploy
+from rpiomega.apps.project import app, compose
 from rpiomega.commands import cli
 from rpiomega.errors import BadInput
 from rpiomega.health.status import replication as findings
 from rpiomega.health.status.view import ClusterView
-from rpiomega.node.steps.cluster import ClusterStatus
-from rpiomega.node.steps.service_list import NodeDetails, ServiceList, list_swarm_services
 from rpiomega.remote import reach
 from rpiomega.site import Site
 

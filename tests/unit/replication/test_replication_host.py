@@ -8,13 +8,13 @@ import fake_app
 import pytest
 from fake_app import APP
 
-from omega.apps import naming
-from omega.apps.node import lease, placement, preflight, replicas, runtime
-from omega.apps.node.replicas import AUTO, PoolState, ReplicaState
-from omega.apps.node.runtime import App, AppError
-from omega.core import dockerd, layout
-from omega.core.service_data import HERE
+from omega.apps.model import naming
+from omega.apps.run import lease, placement, preflight, replicas, runtime
+from omega.apps.run.replicas import AUTO, PoolState, ReplicaState
+from omega.apps.run.runtime import App, AppError
 from omega.replication import fence, host, pool
+from omega.system import dockerd, layout
+from omega.system.service_data import HERE
 
 LABEL = naming.label_of(APP)
 

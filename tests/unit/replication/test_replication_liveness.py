@@ -9,9 +9,9 @@ import pytest
 from fake_app import APP, LAST_WRITE
 from simulated_managers import TIMING, Cluster, DirectoryPool
 
-from omega.apps.node import replicas
-from omega.apps.node.replicas import AUTO, ReplicationError
-from omega.apps.version import EXTENSION
+from omega.apps.model.version import EXTENSION
+from omega.apps.run import replicas
+from omega.apps.run.replicas import AUTO, ReplicationError
 from omega.replication import daemon, records
 
 TICK = TIMING.tick

@@ -10,12 +10,12 @@ import pytest
 from fake_app import APP, LAST_WRITE
 from simulated_managers import TIMING, Cluster, DirectoryPool
 
-from omega.apps import naming
-from omega.apps.node import journal, lease
-from omega.apps.node.replicas import AUTO, MANUAL, ReplicationError
-from omega.core import events, files, mounts, process
-from omega.core.errors import Failure
+from omega.apps.model import naming
+from omega.apps.run import journal, lease
+from omega.apps.run.replicas import AUTO, MANUAL, ReplicationError
 from omega.replication import host, pool
+from omega.system import events, files, mounts, process
+from omega.system.errors import Failure
 
 TICK = TIMING.tick
 FAILOVER = TIMING.silence + TIMING.takeover

@@ -8,11 +8,11 @@ import pytest
 from fake_app import APP, LAST_WRITE
 from simulated_managers import TIMING, Cluster
 
-from omega.apps.node import lease, supervisor
-from omega.apps.node.replicas import AUTO, MANUAL, ReplicationError
-from omega.apps.node.runtime import App
-from omega.core import polling
+from omega.apps.run import lease, supervisor
+from omega.apps.run.replicas import AUTO, MANUAL, ReplicationError
+from omega.apps.run.runtime import App
 from omega.replication import kept
+from omega.system import polling
 
 TICK = TIMING.tick
 FAILOVER = TIMING.silence + TIMING.vouch + TIMING.takeover + 4 * TICK

@@ -8,11 +8,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from omega.apps.node import replicas
-from omega.apps.node.replicas import ReplicationError
-from omega.core import consul_agent
+from omega.apps.run import replicas
+from omega.apps.run.replicas import ReplicationError
+from omega.cluster.secrets import pki
 from omega.replication import daemon, records
-from omega.secrets import pki
+from omega.system import consul_agent
 
 
 def execute(sender, operation, app, arguments, reader):

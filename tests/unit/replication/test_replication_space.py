@@ -8,7 +8,7 @@ import pytest
 import simulated_managers
 from simulated_managers import FILE_SIZE, TIMING, Cluster, DirectoryPool
 
-from omega.apps.node.replicas import AUTO, ReplicationError
+from omega.apps.run.replicas import AUTO, ReplicationError
 from omega.replication import host, pool
 from omega.replication.space import Budget, Change
 

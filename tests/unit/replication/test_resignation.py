@@ -4,9 +4,9 @@ import pytest
 from fake_app import APP
 from simulated_managers import TIMING, Cluster
 
-from omega.apps.node.node_health import ENGINE, PROXY, Verdict, supervisor_probe
-from omega.apps.node.replicas import AUTO, MANUAL
-from omega.apps.node.runtime import App
+from omega.apps.run.node_health import ENGINE, PROXY, Verdict, supervisor_probe
+from omega.apps.run.replicas import AUTO, MANUAL
+from omega.apps.run.runtime import App
 from omega.replication import host
 
 FAILOVER = TIMING.silence + TIMING.takeover + 5 * TIMING.tick

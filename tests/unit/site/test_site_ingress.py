@@ -4,7 +4,7 @@ import pytest
 import yaml
 from site_problems import kinds, on_master, on_workstation
 
-from omega.secrets.store import Store
+from omega.cluster.secrets.store import Store
 from rpiomega.site import checks, load
 
 SITE = {

@@ -4,7 +4,7 @@ import pytest
 import yaml
 from site_problems import kinds, on_master, on_workstation
 
-from omega.site import nodes as site_nodes
+from omega.board.site import nodes as site_nodes
 from rpiomega.site import load
 
 NODES = {

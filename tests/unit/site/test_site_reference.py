@@ -9,7 +9,7 @@ from hypothesis import strategies as some
 from pydantic import ValidationError
 from site_problems import kinds, on_master
 
-from omega.site import nodes as site_nodes
+from omega.board.site import nodes as site_nodes
 from rpiomega.site import checks, load, reference
 from rpiomega.site.describe import describe
 from rpiomega.site.schema import Site

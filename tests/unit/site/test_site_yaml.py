@@ -3,7 +3,7 @@
 import pytest
 from site_problems import kinds, on_master, on_workstation
 
-from omega.site import file as site_file
+from omega.board.site import file as site_file
 from rpiomega.site import SiteError, load
 
 HEAD = "rpiomega:\n  cluster: home\n  nodes:\n    pi1:\n      address: 192.168.1.10\n      roles: [master, manager]\n"

@@ -6,16 +6,17 @@ from pathlib import Path
 
 import pytest
 
-from omega.core import dropin, layout
-from rpiomega.node import salt_config, salt_onedir, service
-from rpiomega.node.board import Board
-from rpiomega.node.errors import StepError
-from rpiomega.node.files import File
-from rpiomega.node.salt_onedir import AptRepository
-from rpiomega.node.step import Diff
-from rpiomega.node.steps.master import Master
-from rpiomega.node.steps.minion import CONF, Minion
-from rpiomega.node.steps.sources import ConfigureSources
+from omega.agent.board import Board
+from omega.agent.errors import StepError
+from omega.agent.files import File
+from omega.agent.step import Diff
+from omega.board import service
+from omega.board.salt import salt_config, salt_onedir
+from omega.board.salt.master import Master
+from omega.board.salt.minion import CONF, Minion
+from omega.board.salt.salt_onedir import AptRepository
+from omega.board.sources import ConfigureSources
+from omega.system import dropin, layout
 
 FINGER = ":".join(["ab"] * 32)
 MINION = {"id": "pi1", "master": "192.168.1.10", "master_finger": FINGER, "kind": "onedir"}

@@ -6,7 +6,7 @@ import runpy
 import pytest
 from systemd_node import ROOT, SystemdNode
 
-from omega.core import systemctl
+from omega.system import systemctl
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="namespaces are made by root")
 

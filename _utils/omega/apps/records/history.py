@@ -12,8 +12,8 @@ from collections.abc import Collection
 from dataclasses import asdict, dataclass, replace
 
 from omega.apps.records import record_store
-from omega.core import files, formats, schema
-from omega.core.errors import Failure
+from omega.system import files, formats, schema
+from omega.system.errors import Failure
 
 DEPLOY = "deploy"
 UPDATE = "update"

@@ -1,7 +1,7 @@
 """
 The deployments that are in progress, on the master.
 
-Each command that changes an app locks a file for it: over SSH (rpiomega.actions.deploy.lock), or with `hold`.
+Each command that changes an app locks a file for it: over SSH (rpiomega.apps.lock), or with `hold`.
 The file has lines of JSON: the progress of `rpiomega deploy`, and what a release is about to mount. The content counts
 only while the file is locked, so a command that was refused or killed leaves nothing to clean up.
 """
@@ -16,10 +16,10 @@ from collections.abc import Iterator
 from dataclasses import asdict, dataclass
 from typing import TypeVar
 
-from omega.apps.permissions import Footprint
-from omega.core import files, schema
-from omega.core.errors import Refused
-from omega.core.schema import Name
+from omega.apps.model.permissions import Footprint
+from omega.system import files, schema
+from omega.system.errors import Refused
+from omega.system.schema import Name
 
 FOLDER = "/run/rpiomega/deployments"
 DEFAULT_TIMEOUT = 300  # seconds that a command without a timeout of its own waits for the lock

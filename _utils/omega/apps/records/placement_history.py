@@ -11,8 +11,8 @@ import os
 import time
 from dataclasses import asdict, dataclass
 
-from omega.core import files, formats, schema
-from omega.core.errors import Failure
+from omega.system import files, formats, schema
+from omega.system.errors import Failure
 
 MANAGERS = "*"  # the node of a replicated app, which fails over without the master
 FIRST_SUFFIX = ".stays"  # of the first release's file, which counts until the app moves again

@@ -10,10 +10,10 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 from typing import Any, Optional, Union
 
+from omega.apps.model.version import AppVersion, WebPort
 from omega.apps.records import placement_history
-from omega.apps.version import AppVersion, WebPort
-from omega.core import files, formats, layout, schema
-from omega.core.errors import Refused
+from omega.system import files, formats, layout, schema
+from omega.system.errors import Refused
 
 FOLDER = "stacks"  # in the master's secrets folder
 # A stack's name prefixes its service names, which are DNS names.
@@ -50,7 +50,7 @@ class CommonRecord:
     :param ingress_option: the last value of `deploy --ingress`
     :param web_port: the port to which `deploy` has given the name of the app or stack
     :param pages: {name without .local: port} of the other pages that it has named
-    :param permissions: what the owner has allowed; see rpiomega.apps.permissions
+    :param permissions: what the owner has allowed; see rpiomega.apps.project.permissions
     """
 
     created: float
@@ -280,7 +280,7 @@ def replicated_apps(records: dict[str, str]) -> dict[str, str]:
 
 
 def former_host_data(secrets: str, records: dict[str, str], node: str) -> dict[str, list[str]]:
-    """Return {app that the first release has had on a node: its host data}, for `omega.apps.node.first_release`."""
+    """Return {app that the first release has had on a node: its host data}, for `omega.apps.run.first_release`."""
     found = {}
     for name, text in records.items():
         first_list = os.path.join(secrets, FOLDER, name + placement_history.FIRST_SUFFIX)

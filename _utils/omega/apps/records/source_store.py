@@ -13,7 +13,7 @@ from dataclasses import asdict, dataclass, field, replace
 from typing import Optional
 
 from omega.apps.records import record_store
-from omega.core import files, formats, schema
+from omega.system import files, formats, schema
 
 MAX_TOTAL = 16 << 20  # bytes, of all projects; the master's archive holds 32 MiB
 _FILES = "sources.json"

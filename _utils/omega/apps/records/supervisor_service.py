@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
-from omega.apps import naming
+from omega.apps.model import naming
 from omega.apps.records.record_store import AppRecord
-from omega.core import routes
-from omega.core.dockerd import STACK_NAME
-from omega.core.service_data import HERE
+from omega.system import routes
+from omega.system.dockerd import STACK_NAME
+from omega.system.service_data import HERE
 
 SECOND = 10**9  # the Engine API counts in nanoseconds
 # The task counts as running once the app has started. The second probe never ends: each one writes to the card.
@@ -28,7 +28,7 @@ def name_of(app: str) -> str:
 
 def spec(record: AppRecord, is_remote: bool = False) -> dict[str, Any]:
     """
-    Return the service as the Engine API takes it. `omega.swarm.stack.routing` then connects it to the ingress.
+    Return the service as the Engine API takes it. `omega.stacks.routing` then connects it to the ingress.
 
     :param is_remote: the app's node is remote; at home, the label of the app's folder pins the service
     """

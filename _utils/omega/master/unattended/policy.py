@@ -6,8 +6,8 @@ import math
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
-from omega.apps.node.placement import Placement
-from omega.apps.state import FINISHED, RUNNING, AppState
+from omega.apps.model.state import FINISHED, RUNNING, AppState
+from omega.apps.run.placement import Placement
 from omega.plans.cluster import SiteFacts
 
 DAY = 86400  # seconds

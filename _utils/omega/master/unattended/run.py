@@ -7,23 +7,23 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, replace
 
-from omega.apps.node import control, inspection
-from omega.apps.node.images import images, update_check
-from omega.apps.records import history
+from omega.apps.images import images, update_check
+from omega.apps.records import history, update_journal, update_notices
 from omega.apps.records.record_store import AppRecord
-from omega.core import events
-from omega.core.errors import Failure, Refused
+from omega.apps.records.update_journal import Delay, OpenUpdate
+from omega.apps.records.update_notices import Notice
+from omega.apps.run import control, inspection
 from omega.master import channel
 from omega.master.cluster import AppOutcome
-from omega.master.unattended import journal, notices, policy
-from omega.master.unattended.journal import Delay, OpenUpdate
-from omega.master.unattended.notices import Notice
+from omega.master.unattended import policy
 from omega.master.unattended.policy import Candidate
 from omega.plans import endpoints, operations
 from omega.plans.base import Plan
 from omega.plans.cluster import Cluster
 from omega.plans.facts import ResolvedImages, read_running_state, reconcile, without_rejected
 from omega.plans.update import UpdateFacts, UpdateOptions, find_update, plan_update, prepare_update
+from omega.system import events
+from omega.system.errors import Failure, Refused
 
 LOCK_TIMEOUT = 60  # seconds to wait for a command of the owner
 MAX_SETTLE_ATTEMPTS = 45  # until the owner is told; salt/updates makes one each minute
@@ -59,7 +59,7 @@ class UnattendedRun:
         self._settings = settings
         self._master_problem = master_problem
         self._upgrade_lock = upgrade_lock
-        self._journal = journal.read()
+        self._journal = update_journal.read()
 
     def run(self, apps: list[str]) -> dict[str, AppOutcome]:
         """
@@ -180,7 +180,7 @@ class UnattendedRun:
     def _execute(self, facts: UpdateFacts[AppRecord], plan: Plan) -> AppOutcome:
         update = OpenUpdate(facts.name, _new_images(facts), ", ".join(facts.changes))
         phrases = plan.phrases()
-        journal.write(replace(self._journal, attempt=update))
+        update_journal.write(replace(self._journal, attempt=update))
         try:
             plan.run(self._cluster)
         except Failure as error:
@@ -280,7 +280,7 @@ class UnattendedRun:
         return self._journal.delays.setdefault(app, Delay())
 
     def _notify(self, app: str, summary: str, details: str, hint: str, severity: str = "warning") -> None:
-        notice = Notice(time.time(), summary, notices.plain_line(details), hint, severity)
+        notice = Notice(time.time(), summary, update_notices.plain_line(details), hint, severity)
         self._delay(app).notice = notice
         self._journal.outbox.append(notice)
         if not self._cluster.dry_run:
@@ -289,7 +289,7 @@ class UnattendedRun:
     def _report(self) -> None:
         """Send one message about the updated apps, and all others that wait. The apps' nodes record their events."""
         if self._journal.updated:
-            self._journal.outbox.append(notices.of_updates(self._journal.updated, time.time()))
+            self._journal.outbox.append(update_notices.of_updates(self._journal.updated, time.time()))
             self._journal.updated = {}
         self._deliver()
 
@@ -298,13 +298,13 @@ class UnattendedRun:
         outbox = self._journal.outbox
         while outbox and not self._cluster.dry_run:
             if node := self._settings.alerting_node:
-                self._cluster.call(node, notices.send, outbox[0], self._settings.cluster_name)
+                self._cluster.call(node, update_notices.send, outbox[0], self._settings.cluster_name)
             del outbox[0]
             self._save()
 
     def _save(self) -> None:
         if not self._cluster.dry_run:
-            journal.write(self._journal)
+            update_journal.write(self._journal)
 
 
 def _new_images(facts: UpdateFacts[AppRecord]) -> list[str]:

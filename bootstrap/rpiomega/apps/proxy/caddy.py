@@ -13,7 +13,7 @@ import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
-from omega.core.input_limits import MAX_DEPTH
+from omega.system.input_limits import MAX_DEPTH
 from rpiomega.apps.proxy.configuration import MAX_WORDS, Configuration, check_depth
 from rpiomega.apps.proxy.container import Container, Unreadable
 from rpiomega.apps.proxy.route import (
@@ -313,6 +313,6 @@ def _user(line: Directive) -> str:
     if not hashed.startswith("$"):  # before version 2.6, Caddy wanted the hash in base64
         try:
             hashed = base64.b64decode(hashed).decode(errors="replace")
-        except (binascii.Error, ValueError):
+        except binascii.Error, ValueError:
             hashed = ""
     return f"{line.name}:{hashed}"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from omega.core.input_limits import MAX_DEPTH
+from omega.system.input_limits import MAX_DEPTH
 from rpiomega.apps.proxy.container import Container, Unreadable
 
 MAX_WORDS = 500_000  # each counts wherever it is included, imported or inherited

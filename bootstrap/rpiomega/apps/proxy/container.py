@@ -10,11 +10,11 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from omega.core.service_data import within
-from omega.core.small_files import MAX_SIZE
-from rpiomega.apps.compose import Project, all_labels
+from omega.system.service_data import within
+from omega.system.small_files import MAX_SIZE
+from rpiomega.apps.project.compose import Project, all_labels
 
-# Takes a glob pattern of the machine that has the mounts' sources, and returns as `omega.core.small_files.read`.
+# Takes a glob pattern of the machine that has the mounts' sources, and returns as `omega.system.small_files.read`.
 FileReader = Callable[[str], dict[str, str] | None]
 
 

@@ -9,8 +9,8 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from omega.core import routes
-from rpiomega.apps import ingress
+from omega.system import routes
+from rpiomega.apps.project import ingress
 from rpiomega.apps.proxy import traefik
 from rpiomega.apps.proxy.container import Container
 from rpiomega.apps.proxy.known import TRAEFIK

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from omega.core import routes
+from omega.system import routes
 from rpiomega.apps.proxy import handover, networks
 from rpiomega.apps.proxy.container import Container
 from rpiomega.apps.proxy.handover import Handover, Household

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field, replace
 
-from omega.core import routes
+from omega.system import routes
 
 _UPSTREAM = re.compile(r"((?P<scheme>https?)://)?(?P<host>[\w.-]*)(:(?P<port>[0-9]{1,5}))?/?")
 _HOST = re.compile(r"(?!localhost$)[a-z0-9-]*[a-z][a-z0-9-]*(\.[a-z0-9*-]+)*")  # SWAG writes `sonarr.*`

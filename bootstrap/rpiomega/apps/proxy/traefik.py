@@ -8,15 +8,15 @@ from __future__ import annotations
 import functools
 import os
 import re
+import tomllib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-import tomllib
 import yaml
 
-from omega.core import limited_yaml, routes
-from omega.core.input_limits import MAX_DEPTH
+from omega.system import limited_yaml, routes
+from omega.system.input_limits import MAX_DEPTH
 from rpiomega.apps.proxy.configuration import Configuration, check_depth
 from rpiomega.apps.proxy.container import Container, Unreadable
 from rpiomega.apps.proxy.route import (
@@ -371,7 +371,7 @@ def _parse(path: str, text: str) -> Any:
         raise Unreadable(f"{path}: {error.problem}") from None
     except RecursionError:
         raise Unreadable(f"{path} is nested deeper than the limit of {MAX_DEPTH} levels") from None
-    except (ValueError, yaml.YAMLError):  # the message may quote a secret
+    except ValueError, yaml.YAMLError:  # the message may quote a secret
         raise Unreadable(f"{path} is a template, or invalid") from None
 
 

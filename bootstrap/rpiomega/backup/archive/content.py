@@ -11,12 +11,12 @@ import tempfile
 from dataclasses import dataclass, field, replace
 from pathlib import Path, PurePosixPath
 
-from omega.core import formats, layout, rfc3339
-from omega.core.service_data import within
+from omega.backup.master_restore import MasterFile
+from omega.board.formula import site_tree
+from omega.system import formats, layout, rfc3339
+from omega.system.service_data import within
 from rpiomega.errors import Refused
-from rpiomega.node import site_tree
-from rpiomega.node.steps.master_restore import MasterFile
-from rpiomega.remote.report import count
+from rpiomega.output.report import count
 from rpiomega.site import Site, SiteError, load
 
 SALT = "/etc/salt"
@@ -54,7 +54,7 @@ class MasterArchive:
         return _read(self.files, path)
 
     def site_files(self) -> dict[str, bytes]:
-        """Return name -> content for the owner's salt/ and pillar/; see `rpiomega.node.site_tree`."""
+        """Return name -> content for the owner's salt/ and pillar/; see `omega.board.formula.site_tree`."""
         by_name = {item.path.removeprefix(f"{layout.SITE_FOLDER}/"): item for item in self.files if item.kind == "file"}
         return {name: base64.b64decode(item.content) for name, item in by_name.items() if site_tree.is_name(name)}
 
@@ -142,7 +142,7 @@ def from_tar(data: bytes, origin: str) -> MasterArchive:
     try:
         manifest = formats.MASTER_ARCHIVE.loads(_read(files, MANIFEST), origin)
         created = int(manifest["created"])
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         hint = "use a file from `rpiomega backup master`"
         raise Refused("not_an_archive", "not a master archive: it has no valid manifest", hint, origin) from None
     return create(files, created, origin)

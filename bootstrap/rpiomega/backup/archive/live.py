@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import time
 
-from omega.core import layout
-from omega.core.process import last_line
-from omega.core.service_data import within
+from omega.backup.master_restore import MasterFile, MasterRestore
+from omega.system import layout
+from omega.system.process import last_line
+from omega.system.service_data import within
 from rpiomega.backup.archive import content
 from rpiomega.backup.archive.content import CONSUL_CA, FOLDERS, MasterArchive
 from rpiomega.errors import NodeError, Refused
-from rpiomega.node.steps.master_restore import MasterFile, MasterRestore
 from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Remote, SshError, shell
 from rpiomega.site import Site

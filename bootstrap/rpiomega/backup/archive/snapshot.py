@@ -8,13 +8,13 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from omega.core import formats, layout
-from omega.core.rfc3339 import seconds
+from omega.backup.master_restore import MasterFile
+from omega.system import formats, layout
+from omega.system.rfc3339 import seconds
 from rpiomega.backup.archive import content
 from rpiomega.backup.archive.content import BUCKET_FILE, SALT, MasterArchive
 from rpiomega.backup.repositories import Repositories
 from rpiomega.errors import Refused
-from rpiomega.node.steps.master_restore import MasterFile
 
 BACKUP_MANIFEST = "/rpiomega-manifest.json"
 RECOVERY_PHRASE = f"{layout.SECRETS}/backup/recovery"

@@ -5,16 +5,16 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass, field, replace
 
-from omega.apps.node import replicas
-from omega.apps.state import AppState
-from omega.core import routes
-from omega.core.service_data import ANONYMOUS
+from omega.apps.model.state import AppState
+from omega.apps.run import replicas
+from omega.backup.status import BackupState
+from omega.cluster.services.service_states import Service
+from omega.system import routes
+from omega.system.service_data import ANONYMOUS
 from rpiomega.health.status import new_data, replication
 from rpiomega.health.status.service_state import State, state_of, state_of_containers
 from rpiomega.health.status.view import ClusterView
-from rpiomega.node.backup import BackupState
-from rpiomega.node.steps.services import Service
-from rpiomega.remote import report
+from rpiomega.output import report
 
 SEVERITIES = {
     State.DOWN: "error",

@@ -14,17 +14,17 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from omega.core import schema
-from omega.core.errors import Failure
+from omega.agent.board import Board
+from omega.agent.call import Call
+from omega.health.facts.cluster import read_cluster_status
+from omega.health.monitoring.history import History, read_metric_history
+from omega.system import schema
+from omega.system.errors import Failure
 from rpiomega.errors import NodeError, Refused
 from rpiomega.health.dashboard.gauges import READ_HISTORY
 from rpiomega.health.dashboard.snapshot import DashboardSnapshot
 from rpiomega.health.site_outline import SiteOutline, read_outline
 from rpiomega.health.status import query
-from rpiomega.node.board import Board
-from rpiomega.node.steps.call import Call
-from rpiomega.node.steps.cluster import read_cluster_status
-from rpiomega.node.steps.history import History, read_metric_history
 
 PORT = 5494  # dashboard.facts_port in salt/rpiomega/defaults.yaml
 CONNECT_TIMEOUT = 3.0  # seconds

@@ -5,11 +5,11 @@ from __future__ import annotations
 import itertools
 from dataclasses import dataclass
 
-from omega.core import limits
-from rpiomega.node.steps.call import Call
-from rpiomega.node.steps.cluster import ClusterStatus
-from rpiomega.node.steps.history import read_metric_history
-from rpiomega.remote.report import size
+from omega.agent.call import Call
+from omega.health.facts.cluster import ClusterStatus
+from omega.health.monitoring.history import read_metric_history
+from omega.system import limits
+from rpiomega.output.report import size
 
 HIGH = 1 - limits.DISK_FREE_RATIO  # of a gauge's scale: from here on it is highlighted
 

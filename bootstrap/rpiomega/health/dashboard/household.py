@@ -12,7 +12,7 @@ import threading
 import time
 from pathlib import Path
 
-from omega.core import revisions
+from omega.board.formula import revisions
 from rpiomega.health.dashboard import facts, login, server
 from rpiomega.health.site_outline import read_outline
 

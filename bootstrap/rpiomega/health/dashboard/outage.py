@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import json
 
-from omega.apps.node import replicas
-from omega.core import files, layout
+from omega.apps.run import replicas
+from omega.system import files, layout
 
 
 def forecast(host: str) -> str:

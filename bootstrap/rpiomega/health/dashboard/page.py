@@ -12,16 +12,17 @@ from importlib import resources
 import jinja2
 from markupsafe import Markup
 
+from omega.backup.status import BackupState
+from omega.health.facts.cluster import ClusterStatus
+from rpiomega.backup import target_findings
+from rpiomega.backup.findings import backup_cells
 from rpiomega.health.dashboard import apps, gauges, shortcuts, timeline
 from rpiomega.health.dashboard.snapshot import DashboardSnapshot
-from rpiomega.health.doctor import backup_targets
-from rpiomega.health.finding import Finding, grouped
 from rpiomega.health.status import cells, new_data
 from rpiomega.health.status.evaluate import evaluate
 from rpiomega.health.status.view import ClusterView
-from rpiomega.node.backup import BackupState
-from rpiomega.node.steps.cluster import ClusterStatus
-from rpiomega.remote import report
+from rpiomega.output import report
+from rpiomega.output.finding import Finding, grouped
 
 BACKUP_DAYS = 30
 REFRESH_INTERVAL = 15  # seconds
@@ -130,10 +131,10 @@ def render(snapshot: DashboardSnapshot, live: bool, host: str = "") -> str:
         metrics={name: metric for name, metric in gauges.METRICS.items() if name in measured},
         nodes=nodes,
         folded=_folded_nodes(cluster, nodes, findings),
-        backup_targets=backup_targets.summary(cluster.site, cluster.backups),
+        backup_targets=target_findings.summary(cluster.site, cluster.backups),
         backup_days=BACKUP_DAYS,
         backups={
-            name: (backup_days(cluster.backups.get(name), cluster.now), *cells.backup_cells(cluster.backups.get(name)))
+            name: (backup_days(cluster.backups.get(name), cluster.now), *backup_cells(cluster.backups.get(name)))
             for name in backed_up
         },
     )

@@ -15,7 +15,7 @@ import waitress.server
 from werkzeug.exceptions import TooManyRequests
 from werkzeug.wrappers import Response
 
-from omega.core.errors import Failure
+from omega.system.errors import Failure
 from rpiomega.errors import BadInput, Stopped
 from rpiomega.health.dashboard import apps, icon_search, outage, page
 from rpiomega.health.dashboard.icon_cache import IconCache

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from omega.health.monitoring.history import History
 from rpiomega.errors import NodeError
 from rpiomega.health.status.view import ClusterView
-from rpiomega.node.steps.history import History
 
 
 @dataclass(frozen=True)

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from omega.core.events import BOOTED, Event
+from omega.health.monitoring.history import ALERT_DAYS, PastAlert
+from omega.system.events import BOOTED, Event
 from rpiomega.health.dashboard.snapshot import DashboardSnapshot
-from rpiomega.node.steps.history import ALERT_DAYS, PastAlert
-from rpiomega.remote import report
+from rpiomega.output import report
 
 DAYS, MAX_ENTRIES = ALERT_DAYS, 60
 # Seconds within which the same event of several nodes is one entry. Their backups start at different times.

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
 
+from omega.health.monitoring.history import History
 from rpiomega.errors import NodeError
 from rpiomega.health.dashboard.gauges import READ_HISTORY
 from rpiomega.health.dashboard.snapshot import DashboardSnapshot
 from rpiomega.health.status.gather import gather
-from rpiomega.node.steps.history import History
 from rpiomega.remote.session import Session
 from rpiomega.site import instances, load
 

@@ -1,1 +1,1 @@
-"""`rpiomega doctor`: evaluate the facts that `rpiomega.node.doctor` gathers on each board."""
+"""`rpiomega doctor`: evaluate the facts that `omega.health.facts` gathers on each board."""

@@ -5,9 +5,9 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator
 
-from omega.core import limits
-from omega.monitoring.certificates import PATTERNS
-from rpiomega.health.finding import Finding, apply_hint
+from omega.health.monitoring.certificates import PATTERNS
+from omega.system import limits
+from rpiomega.output.finding import Finding, apply_hint
 
 
 def expires_soon(expiry: float, now: float) -> bool:

@@ -5,9 +5,10 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator
 
-from rpiomega.health.doctor import backup_targets, certificates, network, power, storage, stored_files, system
-from rpiomega.health.finding import Finding
-from rpiomega.node.steps.doctor import BoardFacts
+from omega.health.facts.doctor import BoardFacts
+from rpiomega.backup import target_findings
+from rpiomega.health.doctor import certificates, network, power, storage, stored_files, system
+from rpiomega.output.finding import Finding
 from rpiomega.site import Site, SiteNode
 
 
@@ -28,7 +29,7 @@ def _node(node: SiteNode, facts: BoardFacts, site: Site) -> Iterator[Finding]:
     yield from stored_files.check(name, facts.damaged_files)
     yield from system.software(name, facts)
     yield from system.master_settings(name, facts)
-    yield from storage.file_systems(name, facts.file_systems, backup_targets.disk_of(site, name))
+    yield from storage.file_systems(name, facts.file_systems, target_findings.disk_of(site, name))
     if facts.pool and "manager" in node.roles:
         yield from storage.pool(name, facts.pool)
     yield from certificates.check(name, facts.certificates, time.time())

@@ -5,10 +5,10 @@ from __future__ import annotations
 import ipaddress
 from collections.abc import Iterator
 
-from omega.network import wireguard
-from rpiomega.health.finding import Finding, apply_hint
-from rpiomega.node.doctor.firewall import FirewallFacts
-from rpiomega.node.steps.doctor import BoardFacts
+from omega.board.network import wireguard
+from omega.health.facts.doctor import BoardFacts
+from omega.health.facts.firewall import FirewallFacts
+from rpiomega.output.finding import Finding, apply_hint
 from rpiomega.site import Site, SiteNode, checks
 
 

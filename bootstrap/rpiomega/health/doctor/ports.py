@@ -10,9 +10,9 @@ import itertools
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from rpiomega.health.finding import Finding
-from rpiomega.node.doctor.ports import Endpoint
-from rpiomega.node.steps.doctor import BoardFacts
+from omega.health.facts.doctor import BoardFacts
+from omega.health.facts.ports import Endpoint
+from rpiomega.output.finding import Finding
 from rpiomega.site import Site
 
 PURPOSES = {

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from omega.core import limits, throttling
-from rpiomega.health.finding import Finding
-from rpiomega.node.doctor.system import PowerFacts
+from omega.board import throttling
+from omega.health.facts.system import PowerFacts
+from omega.system import limits
+from rpiomega.output.finding import Finding
 
 
 def decode(mask: int) -> tuple[list[str], list[str]]:

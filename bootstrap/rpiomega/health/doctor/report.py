@@ -9,9 +9,9 @@ from dataclasses import asdict
 from rich.console import Console
 
 from rpiomega.health.doctor.run import Diagnosis
-from rpiomega.health.finding import SEVERITIES
-from rpiomega.health.terminal import print_findings
-from rpiomega.remote.report import count
+from rpiomega.output.finding import SEVERITIES
+from rpiomega.output.finding_list import print_findings
+from rpiomega.output.report import count
 
 
 def text(out: Console, diagnosis: Diagnosis, seconds: float) -> None:

@@ -6,15 +6,17 @@ import contextlib
 import threading
 from dataclasses import dataclass
 
+from omega.agent.call import Call
+from omega.backup.jobs import read_backup_state
+from omega.backup.status import BackupState
+from omega.health.facts.doctor import BARRIER_TIMEOUT, BoardFacts, examine_board, probe_ports
+from omega.health.facts.ports import Endpoint
+from rpiomega.backup import findings as backup
+from rpiomega.backup import target_findings
 from rpiomega.errors import NodeError, Stopped, is_busy, is_silent
-from rpiomega.health.doctor import backup, backup_targets, ports
+from rpiomega.health.doctor import ports
 from rpiomega.health.doctor.evaluate import evaluate
-from rpiomega.health.finding import Finding, ordered
-from rpiomega.node.backup import BackupState
-from rpiomega.node.doctor.ports import Endpoint
-from rpiomega.node.steps.backup import read_backup_state
-from rpiomega.node.steps.call import Call
-from rpiomega.node.steps.doctor import BARRIER_TIMEOUT, BoardFacts, examine_board, probe_ports
+from rpiomega.output.finding import Finding, ordered
 from rpiomega.remote import boundary, reach
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.node import Event, Node
@@ -54,7 +56,7 @@ def diagnose(session: Session, names: list[str]) -> Diagnosis:
     probes, untested = _probe_ports(session, remotes, facts)
     findings = [*evaluate(site, facts), *ports.evaluate(probes)]
     offline = [name for name, error in unreachable.items() if is_silent(error)]
-    findings += backup_targets.check(site, backups, offline)
+    findings += target_findings.check(site, backups, offline)
     for name, state in backups.items():
         if state.configured:  # `doctor` also examines blank boards
             findings += backup.check(name, state, site)

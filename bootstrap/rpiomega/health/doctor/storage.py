@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
-from omega.apps.node.replicas import PoolState
-from omega.core import damage, limits, mounts
-from omega.core.units import size
-from rpiomega.health.finding import Finding
-from rpiomega.node.doctor.storage import FileSystem, WriteLatency
+from omega.apps.run.replicas import PoolState
+from omega.cluster import damage
+from omega.health.facts.storage import FileSystem, WriteLatency
+from omega.system import limits, mounts
+from omega.system.units import size
+from rpiomega.output.finding import Finding
 
 REPLICATION_GUIDE = "see `rpiomega help replication troubleshooting`"
 MAX_KEPT_NAMES = 3
@@ -25,14 +26,9 @@ def file_systems(node: str, by_path: dict[str, FileSystem], backup_disk: str = "
     for path, state in by_path.items():
         if state.is_system:
             yield from _system_disk(node, path, state)
-        elif is_nearly_full(state.free_mb, state.total_mb) and path != mounts.mount_point(backup_disk, by_path):
+        elif limits.is_nearly_full(state.free_mb, state.total_mb) and path != mounts.mount_point(backup_disk, by_path):
             hint = f"`rpiomega top {node}` shows what fills it"
             yield _with_kept_data(Finding(node, "space", "warning", _describe_space(path, state), hint), state)
-
-
-def is_nearly_full(free: int, total: int) -> bool:
-    """Return whether a file system is low on space. Both numbers have the same unit."""
-    return free < limits.DISK_FREE_RATIO * total
 
 
 def pool(node: str, state: PoolState) -> Iterator[Finding]:
@@ -62,7 +58,7 @@ def _read_only_hint(node: str, path: str) -> str:
 
 def _space(node: str, path: str, state: FileSystem) -> Iterator[Finding]:
     message = _describe_space(path, state)
-    is_low = is_nearly_full(state.free_mb, state.total_mb)
+    is_low = limits.is_nearly_full(state.free_mb, state.total_mb)
     is_critical = state.free_mb < limits.SYSTEM_FREE_MB
     if path.startswith("/boot"):
         if is_low:
@@ -107,6 +103,6 @@ def latency(node: str, writes: WriteLatency) -> Iterator[Finding]:
 
 
 def damaged_state(node: str, messages: dict[str, str]) -> Iterator[Finding]:
-    """Report the result of `rpiomega.node.doctor.damage.find`."""
+    """Report the result of `omega.health.facts.damage.find`."""
     for component, message in messages.items():
         yield Finding(node, "damaged", "error", f"{component} cannot use its state: {message}", damage.HINT)

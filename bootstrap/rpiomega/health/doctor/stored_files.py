@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from rpiomega.health.finding import Finding
-from rpiomega.node.doctor.stored_files import JOURNAL, KEPT, LIST, RECORD, STATE, DamagedFile
+from omega.health.facts.stored_files import JOURNAL, KEPT, LIST, RECORD, STATE, DamagedFile
+from rpiomega.output.finding import Finding
 
 GUIDE = "`rpiomega help formats damaged-files`"
 _CONSEQUENCES = {

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from omega.core import damage, limits
-from rpiomega.health.finding import Finding
-from rpiomega.node import salt_config
-from rpiomega.node.doctor.system import BootFacts
-from rpiomega.node.steps.doctor import BoardFacts
+from omega.board.salt import salt_config
+from omega.cluster import damage
+from omega.health.facts.doctor import BoardFacts
+from omega.health.facts.system import BootFacts
+from omega.system import limits
+from rpiomega.output.finding import Finding
 from rpiomega.site import Site, SiteNode
 from rpiomega.site.monitoring import MONITORING_MASTER_MEMORY_MB
 

@@ -7,17 +7,20 @@ import time
 from collections.abc import Collection, Iterator
 from dataclasses import replace
 
-from omega.core import damage, security_updates
-from omega.core.quorum import majority
+from omega.board import security_updates
+from omega.cluster import damage
+from omega.health.facts.cluster import ClusterStatus, ConsulMember
+from omega.health.monitoring.alerts import NO_SAMPLES_HINT, MonitoringHealth
+from omega.system.quorum import majority
 from rpiomega import __version__, revision
-from rpiomega.health.doctor import backup, backup_targets, certificates, storage, stored_files
-from rpiomega.health.finding import Finding, apply_hint, ordered, up_hint
+from rpiomega.backup import findings as backup
+from rpiomega.backup import target_findings
+from rpiomega.health.doctor import certificates, storage, stored_files
 from rpiomega.health.status import new_data, remote, replication, revisions, services
 from rpiomega.health.status.service_state import waits_for_maintenance
 from rpiomega.health.status.view import ClusterView, NodeEntry, Quorum
-from rpiomega.node.steps.alerts import NO_SAMPLES_HINT, MonitoringHealth
-from rpiomega.node.steps.cluster import ClusterStatus, ConsulMember
-from rpiomega.remote.report import node_list
+from rpiomega.output.finding import Finding, apply_hint, ordered, up_hint
+from rpiomega.output.report import node_list
 
 # Checks that are expected to fail on a node that is switched off or rebooting.
 OFFLINE_CHECKS = ("unreachable", "busy", "node", "swarm", "consul", "salt-minion", "salt-master", "monitoring", "pool")
@@ -44,7 +47,7 @@ def evaluate(cluster: ClusterView) -> list[Finding]:
         *services.check(cluster),
         *new_data.check(cluster),
         *replication.check(cluster),
-        *backup_targets.check(cluster.site, cluster.backups, list(filter(cluster.may_be_lost, cluster.switched_off))),
+        *target_findings.check(cluster.site, cluster.backups, list(filter(cluster.may_be_lost, cluster.switched_off))),
     ]
     for name in cluster.facts:
         findings += _node(cluster, name)
@@ -108,7 +111,7 @@ def _with_causes(findings: list[Finding], offline: Collection[str]) -> list[Find
 def _node(cluster: ClusterView, name: str) -> Iterator[Finding]:
     """Yield the findings of one node, except those that only follow from a missing bootstrap or apply."""
     facts = cluster.facts[name]
-    yield from storage.file_systems(name, facts.file_systems, backup_targets.disk_of(cluster.site, name))
+    yield from storage.file_systems(name, facts.file_systems, target_findings.disk_of(cluster.site, name))
     if facts.blank:
         return
     yield from _salt_services(cluster, name)

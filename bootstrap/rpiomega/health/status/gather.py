@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
+from omega.agent.call import Call
+from omega.board.network.tunnel import probe_tunnel
+from omega.health.facts.cluster import ClusterStatus, read_cluster_status
+from omega.ingress.certificate import read_certificate
 from rpiomega import revision
-from rpiomega.cloud import inventory
 from rpiomega.errors import Stopped
 from rpiomega.health.status import query, view
-from rpiomega.node.steps.call import Call
-from rpiomega.node.steps.certificate import read_certificate
-from rpiomega.node.steps.cluster import ClusterStatus, read_cluster_status
-from rpiomega.node.steps.tunnel import probe_tunnel
 from rpiomega.remote.bulk import Row
+from rpiomega.remote.cloud import inventory
 from rpiomega.remote.node import Node
 from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import SshError

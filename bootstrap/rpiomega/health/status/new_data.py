@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from omega.core.service_data import HERE, Data
-from rpiomega.health.finding import Finding, apply_hint
+from omega.backup.status import BackupState
+from omega.system.service_data import HERE, Data
 from rpiomega.health.status.view import ClusterView, NodeEntry
-from rpiomega.node.backup import BackupState
-from rpiomega.remote.report import age
+from rpiomega.output.finding import Finding, apply_hint
+from rpiomega.output.report import age
 
 OVERDUE = 3600  # seconds after its request, unless the node is busy with backups
 PENDING = "first-backup"  # the check of the note that a first backup is pending or running

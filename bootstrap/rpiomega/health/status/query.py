@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
+from omega.agent.call import Call
+from omega.backup.jobs import read_backup_state
+from omega.board.network.tunnel import probe_tunnel
+from omega.health.facts.cluster import ClusterStatus, read_cluster_status
+from omega.health.monitoring.alerts import read_monitoring_health
 from rpiomega.errors import NodeError, Refused
 from rpiomega.health.status import view
-from rpiomega.node.steps.alerts import read_monitoring_health
-from rpiomega.node.steps.backup import read_backup_state
-from rpiomega.node.steps.call import Call
-from rpiomega.node.steps.cluster import ClusterStatus, read_cluster_status
-from rpiomega.node.steps.tunnel import probe_tunnel
 
 if TYPE_CHECKING:
     from rpiomega.health.site_outline import AnySite

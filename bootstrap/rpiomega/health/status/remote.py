@@ -6,9 +6,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from omega.network import wireguard
-from rpiomega.health.finding import Finding
+from omega.board.network import wireguard
 from rpiomega.health.status.view import ClusterView
+from rpiomega.output.finding import Finding
 
 # The checks that fail on a remote node as a consequence of the findings of this module.
 CONSEQUENCES = ("unreachable", "swarm", "consul", "unknown-node")

@@ -9,16 +9,17 @@ from typing import Any
 from rich.console import Console
 from rich.table import Table
 
-from rpiomega.health.doctor import backup_targets
-from rpiomega.health.finding import Finding
-from rpiomega.health.status.cells import backup_cells, swarm_cell
+from omega.cluster.services.service_states import Service
+from omega.health.facts.cluster import ClusterStatus
+from rpiomega.backup import target_findings
+from rpiomega.backup.findings import backup_cells
+from rpiomega.health.status.cells import swarm_cell
 from rpiomega.health.status.services import app_node
 from rpiomega.health.status.view import ClusterView, Quorum
-from rpiomega.health.terminal import print_findings
-from rpiomega.node.steps.cluster import ClusterStatus
-from rpiomega.node.steps.services import Service
-from rpiomega.remote import terminal
-from rpiomega.remote.report import MAX_LISTED_NODES, count, node_list
+from rpiomega.output import terminal
+from rpiomega.output.finding import Finding
+from rpiomega.output.finding_list import print_findings
+from rpiomega.output.report import MAX_LISTED_NODES, count, node_list
 
 COLUMNS = ("node", "address", "roles", "swarm", "consul", "docker", "b2", "containers", "backup", "proven")
 HEADERS = {"proven": "DRILL"}
@@ -38,7 +39,7 @@ def text(out: Console, cluster: ClusterView, findings: list[Finding], named: Col
     out.print(f"swarm: {_swarm_summary(cluster)}", highlight=False)
     stale = " (cached by the agents, may be stale)" if cluster.consul_stale else ""
     out.print(f"Consul: {_consul_summary(cluster)}{stale}", highlight=False)
-    out.print(f"backups: {backup_targets.summary(cluster.site, cluster.backups)}", highlight=False, soft_wrap=True)
+    out.print(f"backups: {target_findings.summary(cluster.site, cluster.backups)}", highlight=False, soft_wrap=True)
     if cluster.services:
         out.print("", _service_table(cluster), "")
     print_findings(out, findings)

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
-from omega.apps.node import replicas
-from omega.apps.node.replicas import Loss, PoolState, ReplicaState
-from omega.core import layout, limits
+from omega.apps.run import replicas
+from omega.apps.run.replicas import Loss, PoolState, ReplicaState
+from omega.system import layout, limits
 from rpiomega.health.doctor import storage
-from rpiomega.health.finding import Finding
 from rpiomega.health.status.view import ClusterView
-from rpiomega.remote.report import short_age
+from rpiomega.output.finding import Finding
+from rpiomega.output.report import short_age
 
 RECENT = 86400  # seconds for which a failover is reported
 GUIDE = storage.REPLICATION_GUIDE

@@ -1,13 +1,13 @@
-"""Findings about nodes that have missed or failed an apply. See `omega.core.revisions`."""
+"""Findings about nodes that have missed or failed an apply. See `omega.board.formula.revisions`."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import replace
 
-from omega.core import revisions
-from rpiomega.health.finding import Finding, apply_hint
+from omega.board.formula import revisions
 from rpiomega.health.status.view import ClusterView
+from rpiomega.output.finding import Finding, apply_hint
 
 
 def check(cluster: ClusterView, name: str) -> Iterator[Finding]:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import enum
 
-from omega.apps.state import FAILING, STARTING, AppState
+from omega.apps.model.state import FAILING, STARTING, AppState
+from omega.cluster.services.service_states import Service
 from rpiomega.health.status import replication
 from rpiomega.health.status.view import ClusterView
-from rpiomega.node.steps.services import Service
 
 
 class ServiceSymptom(enum.Enum):

@@ -6,18 +6,18 @@ import shlex
 from collections import Counter
 from collections.abc import Iterator
 
-from omega.apps import naming
-from omega.apps.node import journal
+from omega.apps.model import naming
+from omega.apps.model.state import FAILING, RUNNING, STOPPED, ServiceState
 from omega.apps.records import supervisor_service
-from omega.apps.state import FAILING, RUNNING, STOPPED, ServiceState
-from omega.core import routes, service_data
-from omega.core.service_data import ANONYMOUS, DISPOSABLE, HERE, LABEL, MISSING, VOLUME, Data
-from rpiomega.health.finding import Finding, apply_hint
+from omega.apps.run import journal
+from omega.cluster.services.service_states import ENDED, Service, missing_from_swarm
+from omega.health.facts.cluster import ClusterStatus
+from omega.system import routes, service_data
+from omega.system.service_data import ANONYMOUS, DISPOSABLE, HERE, LABEL, MISSING, VOLUME, Data
 from rpiomega.health.status.service_state import ServiceSymptom, symptoms_of
 from rpiomega.health.status.view import ClusterView, NodeEntry
-from rpiomega.node.steps.cluster import ClusterStatus
-from rpiomega.node.steps.services import ENDED, Service, missing_from_swarm
-from rpiomega.remote.report import node_list
+from rpiomega.output.finding import Finding, apply_hint
+from rpiomega.output.report import node_list
 
 NO_NODE = "no suitable node"  # the beginning of the scheduler's error
 CRASHED = "non-zero exit"  # in the error of a task

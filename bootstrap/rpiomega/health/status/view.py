@@ -10,19 +10,19 @@ from collections import Counter
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any
 
-from omega.apps.state import AppState
-from omega.core import quorum, rfc3339
-from omega.core.errors import ClassifiedFailure
+from omega.apps.model.state import AppState
+from omega.backup.status import BackupState
+from omega.cluster.services.service_states import Service
+from omega.health.facts.cluster import ClusterStatus, ConsulMember, ConsulStatus, Published, SwarmNode
+from omega.health.monitoring.alerts import MonitoringHealth
+from omega.system import quorum, rfc3339
+from omega.system.errors import ClassifiedFailure
 from rpiomega.errors import NodeError, is_busy, is_silent
-from rpiomega.node.backup import BackupState
-from rpiomega.node.steps.alerts import MonitoringHealth
-from rpiomega.node.steps.cluster import ClusterStatus, ConsulMember, ConsulStatus, Published, SwarmNode
-from rpiomega.node.steps.services import Service
 
 if TYPE_CHECKING:
-    from omega.names.acme import CertificateRecord
-    from rpiomega.cloud.driver import CloudError, Instance
+    from omega.ingress.acme import CertificateRecord
     from rpiomega.health.site_outline import AnySite
+    from rpiomega.remote.cloud.driver import CloudError, Instance
 
 
 @dataclass

@@ -9,7 +9,7 @@ from dataclasses import asdict
 from rich.console import Console
 
 from rpiomega.health.verify.checks import Check, NodeResult
-from rpiomega.remote.report import MAX_LISTED_NODES, node_list
+from rpiomega.output.report import MAX_LISTED_NODES, node_list
 
 
 def text(out: Console, results: dict[str, NodeResult], verbose: bool = False) -> None:

@@ -4,7 +4,7 @@ import pathlib
 
 import yaml
 
-from omega.network import address_ranges
+from omega.board.network import address_ranges
 from rpiomega import paths
 
 DEFAULTS = paths.FORMULA / "salt" / "rpiomega"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from omega.core import authorized_keys
+from omega.board import authorized_keys
 
 
 def test_the_admins_keys_are_installed_and_revoked_keys_are_absent(host, site):

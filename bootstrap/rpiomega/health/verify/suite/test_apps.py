@@ -2,7 +2,7 @@
 
 import pytest
 
-from omega.apps.naming import SUPERVISOR_IMAGE
+from omega.apps.model.naming import SUPERVISOR_IMAGE
 
 
 def test_the_supervisors_image_exists_and_is_rebuilt_after_a_prune(host, site):

@@ -2,8 +2,8 @@
 
 import pytest
 
+from omega.board import boot_files, kernel_line
 from rpiomega.health.verify.suite.desired import is_remote
-from rpiomega.node import boot_files, kernel_line
 
 MINION = "rpiomega bootstrap {node}, or on the node: sudo systemctl enable --now salt-minion"
 MASTER = "on the master: sudo systemctl start salt-master; elsewhere: sudo systemctl disable --now salt-master"

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from omega.core import consul_agent
+from omega.system import consul_agent
 
 EXPECTED_SERVERS = 3
 NO_RESPONSE = f"the agent does not respond at {consul_agent.SOCKET}"

@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from omega.core import openpgp
+from omega.system import openpgp
 
 RECORD = "/var/lib/rpiomega/docker.json"
 SOURCE, KEY = "/etc/apt/sources.list.d/docker.sources", "/etc/apt/keyrings/docker.asc"

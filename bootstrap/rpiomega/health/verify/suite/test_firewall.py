@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from omega.network import wireguard
+from omega.board.network import wireguard
 from rpiomega.health.verify.suite.desired import is_remote
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from omega.core import limits, routes
+from omega.system import limits, routes
 
 SECONDS_PER_DAY = 86400
 HTTP_STATUS = f"""

@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from omega.apps.naming import ADDRESS_LABEL
-from omega.core import routes
+from omega.apps.model.naming import ADDRESS_LABEL
+from omega.system import routes
 from rpiomega.health.verify.suite.desired import is_remote
 
 pytestmark = pytest.mark.hint("on {node}: sudo journalctl -u rpiomega-names")

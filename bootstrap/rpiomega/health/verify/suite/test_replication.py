@@ -2,7 +2,7 @@
 
 import pytest
 
-from omega.core import layout
+from omega.system import layout
 
 pytestmark = pytest.mark.hint("on {node}: sudo journalctl -u rpiomega-replication -u rpiomega-fence")
 

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from omega.core import dockerd
+from omega.system import dockerd
 
 
 @pytest.fixture(autouse=True)

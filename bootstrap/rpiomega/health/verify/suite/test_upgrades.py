@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from omega.core import apt_sources
+from omega.system import apt_sources
 
 DAY = 24 * 60
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from omega.network import wireguard
+from omega.board.network import wireguard
 from rpiomega.health.verify.suite.desired import is_remote
 
 

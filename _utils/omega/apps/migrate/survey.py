@@ -1,0 +1,464 @@
+"""Finds the Compose projects of a Docker host, and reads their files. Changes nothing. All functions raise Failure."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import os
+import stat
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Annotated, Any, Optional
+
+from omega.apps.data import storage
+from omega.apps.images.images import tcp_ports
+from omega.apps.migrate import directory, originals, settings
+from omega.apps.migrate.originals import Handover
+from omega.apps.migrate.settings import Settings
+from omega.apps.model import image_names
+from omega.apps.model.naming import APP_LABEL, PROJECT_LABEL, SERVICE_LABEL
+from omega.apps.model.trees import Tree
+from omega.apps.run import runtime
+from omega.apps.run.runtime import engine
+from omega.system import files, mounts, service_data
+from omega.system.layout import KEPT_ON_DISK
+from omega.system.schema import Matches, Name
+from omega.system.service_data import NETWORK_FILE_SYSTEMS, bound_folder, has_content, within
+
+# Without `..`, so that the workstation can put it below a folder of its own.
+AbsolutePath = Annotated[str, Matches(r"/|(/(?!\.\.?(/|$))[^/\x00]+)+")]
+UNHEALTHY = "unhealthy"
+# Where most containers write, and few keep data.
+SCRATCH = ("/dev", "/etc", "/run", "/tmp", "/var/cache", "/var/lock", "/var/log", "/var/run", "/var/tmp")
+MAX_SCRATCH_SIZE = 1_000_000  # bytes; a container that has written more may keep data there after all
+DOCKER_INIT = ("/sbin/docker-init", "/usr/sbin/docker-init")  # the mount point of `init: true`
+DELETED = 2  # the Kind of a change; see ContainerChanges in the Engine API
+MAX_UNSAVED = 4
+MAX_HASHED = 1_000_000  # bytes; a larger file is compared by its size and time, as rsync does
+
+
+@dataclass(frozen=True)
+class Mount:
+    """
+    A mount of a container.
+
+    :param path: the file or directory with its data; None for a volume that is not on this host, such as a share
+    :param volume: its name; "" for a bind mount
+    :param is_plain_volume: Docker keeps its files itself
+    :param definition: of a volume, as `settings.of_volume`
+    """
+
+    target: str
+    is_writable: bool
+    path: Optional[AbsolutePath] = None
+    volume: Name = ""
+    is_plain_volume: bool = False
+    definition: list[str] = field(default_factory=list, repr=False)
+
+
+@dataclass(frozen=True)
+class Image:
+    """An image. Its `id` depends on the host's image store, and the digests of its `layers` do not."""
+
+    id: str = ""
+    architecture: str = ""
+    layers: list[str] = field(default_factory=list)
+    settings: Settings = field(default_factory=dict, repr=False)
+
+
+@dataclass(frozen=True)
+class Container:
+    """
+    A container, as it was created.
+
+    :param state: Docker's, or UNHEALTHY
+    :param image: as the Compose file has named it
+    :param digest: of that image in its registry; "" if it has none
+    :param runs: the image from which it was created
+    :param is_image_replaced: its host has another image of that name now, or none
+    :param networks: {name: its definition, as `settings.of_network`}
+    :param ports: the published ones, such as 8080/tcp
+    :param exposed: the TCP ports that its image or its service names
+    :param unsaved: some of the paths that it has written outside its mounts
+    """
+
+    name: Name
+    state: Name
+    service: Name = ""
+    image: str = ""
+    digest: Annotated[str, Matches("(sha256:[0-9a-f]{64})?")] = ""
+    id: str = ""
+    runs: Image = field(default_factory=Image)
+    is_image_replaced: bool = False
+    settings: Settings = field(default_factory=dict, repr=False)
+    mounts: list[Mount] = field(default_factory=list)
+    networks: dict[str, list[str]] = field(default_factory=dict)
+    ports: list[str] = field(default_factory=list)
+    exposed: list[int] = field(default_factory=list)
+    unsaved: list[str] = field(default_factory=list)
+
+    @property
+    def is_active(self) -> bool:
+        """Whether it has a process, or is about to get one."""
+        return self.state in (*originals.ACTIVE, UNHEALTHY)
+
+    @property
+    def environment(self) -> dict[str, str]:
+        """Its variables."""
+        prefix = "Config.Env."
+        return {
+            key.removeprefix(prefix): "".join(item) for key, item in self.settings.items() if key.startswith(prefix)
+        }
+
+
+@dataclass(frozen=True)
+class Original:
+    """A project under plain Compose. `files`, `env_files` and `folder`: those with which it was started.
+
+    :param idle_volumes: those that Compose has created for it, and that none of its containers mounts
+    """
+
+    name: Name
+    folder: AbsolutePath
+    files: list[AbsolutePath]
+    env_files: list[AbsolutePath]
+    containers: list[Container]
+    handover: Optional[Handover] = None
+    idle_volumes: list[Name] = field(default_factory=list)
+
+    @property
+    def is_active(self) -> bool:
+        """Whether one of its containers is."""
+        return any(container.is_active for container in self.containers)
+
+    @property
+    def mounts(self) -> list[Mount]:
+        """The mounts of all its containers."""
+        return [mount for container in self.containers for mount in container.mounts]
+
+
+@dataclass(frozen=True)
+class Survey:
+    """
+    A Docker host.
+
+    :param loose: the running containers of neither Compose, Swarm nor rpiomega
+    :param node_id: its NodeID in a swarm, or ""
+    :param networks: {name: driver}
+    :param volumes: {name: its definition, as `settings.of_volume`}
+    """
+
+    projects: list[Original]
+    loose: list[Container] = field(default_factory=list)
+    architecture: Name = ""
+    node_id: Name = ""
+    networks: dict[str, str] = field(default_factory=dict)
+    volumes: dict[str, list[str]] = field(default_factory=dict, repr=False)
+
+    def __post_init__(self) -> None:
+        if len({project.name for project in self.projects}) < len(self.projects):
+            raise ValueError("two projects have the same name")
+
+
+@dataclass(frozen=True)
+class PathFacts:
+    """
+    A path, which need not exist. Sizes are in bytes.
+
+    :param real: the path without links
+    :param kind: file, directory, other, or "" if it does not exist
+    :param size: or `storage.UNKNOWN_SIZE`
+    :param share: where it is on its server, if it `is_share`
+    :param free: on its file system, whose mount point is `disk`
+    """
+
+    real: AbsolutePath
+    kind: Name = ""
+    has_content: bool = False
+    is_share: bool = False
+    size: int = 0
+    free: int = 0
+    disk: str = "/"
+    share: str = ""
+
+
+@dataclass(frozen=True)
+class HostFile:
+    """A regular file, with its `content` in base64."""
+
+    mode: int
+    content: str = field(repr=False)
+
+
+@dataclass(frozen=True)
+class _Inventory:
+    """What the engine lists, which is asked for once. `names`: of the containers by ID. `own_volumes`: by project."""
+
+    containers: list[dict[str, Any]]
+    names: dict[str, str]
+    networks: dict[str, dict[str, Any]]
+    volumes: dict[str, dict[str, Any]]
+    own_volumes: dict[str, set[str]]
+
+
+def read(only: Optional[list[str]] = None) -> Survey:
+    """Return the projects of this host, with its networks and volumes. `only`: these projects, and nothing `loose`."""
+    inventory = _read_inventory()
+    projects: dict[str, list[str]] = {}
+    loose = []
+    for item in inventory.containers:
+        if _is_managed(item):
+            continue
+        name = item["Labels"].get(PROJECT_LABEL)
+        if not name and item["State"] == "running" and only is None:
+            loose.append(item["Id"])
+        elif name and item["Labels"].get("com.docker.compose.oneoff") == "False" and (only is None or name in only):
+            projects.setdefault(name, []).append(item["Id"])
+    return Survey(
+        projects=[project for name in sorted(projects) if (project := _project(name, projects[name], inventory))],
+        loose=[_container(details, inventory) for details in _inspect(loose)],
+        architecture=engine("GET", "/version")["Arch"],
+        node_id=(engine("GET", "/info").get("Swarm") or {}).get("NodeID", ""),
+        networks={name: network["Driver"] for name, network in inventory.networks.items()},
+        volumes={name: settings.of_volume(volume) for name, volume in inventory.volumes.items()},
+    )
+
+
+def _read_inventory() -> _Inventory:
+    containers = runtime.containers()
+    volumes = {volume["Name"]: volume for volume in engine("GET", "/volumes")["Volumes"] or []}
+    own_volumes: dict[str, set[str]] = {}
+    for name, volume in volumes.items():
+        labels = volume["Labels"] or {}
+        if APP_LABEL not in labels:
+            own_volumes.setdefault(labels.get(PROJECT_LABEL, ""), set()).add(name)
+    names = {}
+    for item in containers:
+        for name in item["Names"]:
+            if name.count("/") == 1:  # the others are links
+                names[item["Id"]] = originals.name_of({"Name": name})
+    networks = {network["Name"]: network for network in engine("GET", "/networks")}
+    return _Inventory(containers, names, networks, volumes, own_volumes)
+
+
+def _inspect(ids: list[str]) -> list[dict[str, Any]]:
+    return list(filter(None, (engine("GET", f"/containers/{container}/json") for container in ids)))
+
+
+def _is_managed(item: dict[str, Any]) -> bool:
+    has_our_name = item["Names"][0].startswith("/rpiomega-")
+    return has_our_name or bool({APP_LABEL, "com.docker.swarm.task.id"} & item["Labels"].keys())
+
+
+def _project(name: str, ids: list[str], inventory: _Inventory) -> Original | None:
+    """Several files in one folder may have been started one by one, under the same name."""
+    containers = sorted(_inspect(ids), key=lambda container: container["Created"], reverse=True)
+    if not containers:
+        return None
+    labels = [container["Config"]["Labels"] for container in containers]
+    folder = labels[0].get(f"{PROJECT_LABEL}.working_dir") or "/"
+
+    def paths(key: str) -> list[str]:
+        names = [name for entry in labels for name in entry.get(f"{PROJECT_LABEL}.{key}", "").split(",") if name]
+        return list(dict.fromkeys(_on_host(os.path.join(folder, name), inventory) for name in names))
+
+    handover = originals.read(name)
+    for container in containers:
+        policy = container["HostConfig"]["RestartPolicy"]
+        if handover and policy["Name"] == "no":  # an import has stopped it
+            container["HostConfig"] = {
+                **container["HostConfig"],
+                "RestartPolicy": handover.policies.get(container["Id"]),
+            }
+    mounted = {mount.get("Name") for container in containers for mount in container["Mounts"]}
+    compose_files = paths("config_files")
+    return Original(
+        name=name,
+        folder=os.path.dirname(compose_files[0]) if compose_files else _on_host(folder, inventory),
+        files=compose_files,
+        env_files=paths("environment_file"),
+        containers=sorted((_container(item, inventory) for item in containers), key=lambda item: item.name),
+        handover=handover,
+        idle_volumes=sorted(inventory.own_volumes.get(name, set()) - mounted),
+    )
+
+
+def _on_host(path: str, inventory: _Inventory) -> str:
+    """Portainer runs Compose in its container, so the labels have the paths of that container."""
+    path = os.path.normpath(path)
+    if os.path.exists(path):
+        return path
+    for mount in (mount for container in inventory.containers for mount in container["Mounts"]):
+        source = (
+            inventory.volumes.get(mount["Name"], {}).get("Mountpoint") if mount.get("Name") else mount.get("Source")
+        )
+        if source and within(path, mount["Destination"]):
+            candidate = os.path.join(source, os.path.relpath(path, mount["Destination"]))
+            if os.path.exists(candidate):
+                return os.path.normpath(candidate)
+    return path
+
+
+def _container(details: dict[str, Any], inventory: _Inventory) -> Container:
+    config = details["Config"]
+    is_unhealthy = (details["State"].get("Health") or {}).get("Status") == UNHEALTHY and details["State"]["Running"]
+    ports = []
+    for port, bindings in (details["HostConfig"].get("PortBindings") or {}).items():
+        ports += [f"{item['HostPort']}/{port.partition('/')[2]}" for item in bindings or [] if item["HostPort"]]
+    image = engine("GET", f"/images/{details['Image']}/json") or {}
+    networks = sorted(details["NetworkSettings"]["Networks"] or ())
+    return Container(
+        name=originals.name_of(details),
+        state=UNHEALTHY if is_unhealthy else details["State"]["Status"],
+        service=(config["Labels"] or {}).get(SERVICE_LABEL, ""),
+        image=config["Image"],
+        digest=_digest(config["Image"], image),
+        id=details["Id"],
+        runs=_image(image),
+        is_image_replaced=read_image(config["Image"]).id != details["Image"],
+        settings=settings.of_container(details, inventory.names),
+        mounts=[_mount(mount, inventory) for mount in details["Mounts"] if mount["Type"] in ("bind", "volume")],
+        networks={
+            name: settings.of_network(inventory.networks[name]) for name in networks if name in inventory.networks
+        },
+        ports=sorted(set(ports)),
+        exposed=list(tcp_ports(config)),
+        unsaved=_unsaved_paths(details),
+    )
+
+
+def _unsaved_paths(details: dict[str, Any]) -> list[str]:
+    """Return examples of what a container has written outside its mounts, the most likely data first."""
+    changes = engine("GET", f"/containers/{details['Id']}/changes") or []
+    size = (engine("GET", f"/containers/{details['Id']}/json?size=true") or {}).get("SizeRw") or 0
+    # Docker's list also has the parents of each changed file, and the mount points.
+    parents = {os.path.dirname(change["Path"]) for change in changes}
+    ignored = [*DOCKER_INIT, *(details["HostConfig"].get("Tmpfs") or ())]
+    ignored += [os.path.normpath(mount["Destination"]) for mount in details["Mounts"]]
+    paths = []
+    for change in changes:
+        path = change["Path"]
+        is_written = change["Kind"] != DELETED and path not in parents
+        if is_written and "/__pycache__" not in path and not any(within(path, root) for root in ignored):
+            paths.append(path)
+    scratch = {path for path in paths if any(within(path, root) for root in SCRATCH)}
+    examples = sorted(set(paths) - scratch)
+    if size > MAX_SCRATCH_SIZE:
+        examples += sorted(scratch)
+    return examples[:MAX_UNSAVED]
+
+
+def read_image(name: str) -> Image:
+    """Return an image of this host; an empty one if it has none of that name."""
+    return _image(runtime.image(name) or {})
+
+
+def _image(details: dict[str, Any]) -> Image:
+    layers = (details.get("RootFS") or {}).get("Layers") or []
+    return Image(details.get("Id", ""), details.get("Architecture", ""), layers, settings.flatten(details))
+
+
+def _digest(name: str, image: dict[str, Any]) -> str:
+    """The tag may have moved since the container was created, so its image counts."""
+    repository = image_names.split_tag(image_names.full_tag(name))[0]
+    for reference in image.get("RepoDigests") or ():
+        if image_names.split_tag(image_names.full_tag(reference))[0] == repository:
+            return image_names.digest(reference)
+    return str(image["Id"]) if image.get("Descriptor") else ""  # in containerd's store, the ID is the digest
+
+
+def _mount(mount: dict[str, Any], inventory: _Inventory) -> Mount:
+    target = os.path.normpath(mount["Destination"])
+    if mount["Type"] == "bind":
+        return Mount(target, mount["RW"], "/" + os.path.normpath(mount["Source"]).lstrip("/"))
+    volume = inventory.volumes.get(mount["Name"], {})
+    is_plain = volume.get("Driver") == "local" and not volume["Options"]
+    path = volume["Mountpoint"] if is_plain else bound_folder(volume.get("Options") or {})
+    return Mount(target, mount["RW"], path or None, mount["Name"], is_plain, settings.of_volume(volume))
+
+
+def describe(paths: list[str], exact: bool) -> dict[str, PathFacts]:
+    """Return the facts of paths. `exact`: count their bytes however long that takes, except those of a share."""
+    return {path: _describe(path, exact) for path in paths}
+
+
+def _describe(path: str, exact: bool) -> PathFacts:
+    real = os.path.realpath(path)
+    types = mounts.known("1")
+    disk = mounts.mount_point(real, types)
+    is_share = service_data.is_share(types.get(disk, ""))
+    kind = "other" if os.path.lexists(real) else ""
+    size = 0
+    if os.path.isfile(real):
+        kind = "file"
+        size = os.path.getsize(real)
+    elif os.path.isdir(real):
+        kind = "directory"
+        size = directory.read_state(real).size if exact and not is_share else storage.measure([real])[real]
+    has_files = Tree(real, [KEPT_ON_DISK, "lost+found"]).has_files()
+    share = ""
+    if is_share and (mount := mounts.table("1")[disk]).kind in NETWORK_FILE_SYSTEMS:
+        share = f"{mount.source} {mount.root} {os.path.relpath(real, disk)}"
+    return PathFacts(real, kind, has_files, is_share, size, files.free_bytes(real), disk or "/", share)
+
+
+def fingerprint(path: str) -> str:
+    """Return a digest of the names and contents of a file or directory, which is the same for a copy of it."""
+    root = os.path.realpath(path)
+    digest = hashlib.sha256(_summary(root).encode())
+    if not os.path.isdir(root):
+        return digest.hexdigest()
+    for folder, folders, names in os.walk(root, onerror=_fail):
+        folders[:] = sorted(set(folders) - {KEPT_ON_DISK, "lost+found"})
+        for name in (*folders, *sorted(names)):
+            entry = os.path.join(folder, name)
+            digest.update(os.fsencode(f"{os.path.relpath(entry, root)}\0{_summary(entry)}\0"))
+    return digest.hexdigest()
+
+
+def _fail(error: OSError) -> None:
+    raise error
+
+
+def _summary(path: str) -> str:
+    status = os.lstat(path)
+    if stat.S_ISLNK(status.st_mode):
+        return f"link {os.readlink(path)}"
+    if not stat.S_ISREG(status.st_mode):
+        return str(stat.S_IFMT(status.st_mode))
+    return f"{status.st_size} {int(status.st_mtime)}" if status.st_size > MAX_HASHED else files.sha256(path)
+
+
+def with_content(paths: list[str]) -> list[str]:
+    """Return those of some paths that are files, or directories with an entry."""
+    return list(filter(has_content, paths))
+
+
+def list_files(root: str, excluded: list[str], limit: int) -> dict[AbsolutePath, int]:
+    """Return {path: bytes} of the regular files at or below a path. Stop once they have more than `limit` bytes."""
+    sizes = {}
+    total = 0
+    for path in _walk(root, excluded):
+        sizes[path] = os.path.getsize(path)
+        total += max(sizes[path], 4096)  # many empty files take space too
+        if total > limit:
+            return {root: total}
+    return sizes
+
+
+def _walk(root: str, excluded: list[str]) -> Iterator[str]:
+    if os.path.isfile(root):
+        yield root
+    for folder, folders, names in os.walk(root):
+        folders[:] = [name for name in folders if name != ".git" and os.path.join(folder, name) not in excluded]
+        paths = [os.path.join(folder, name) for name in sorted(names)]
+        yield from (path for path in paths if path not in excluded and os.path.isfile(path))
+
+
+def read_files(paths: list[str]) -> dict[str, HostFile]:
+    """Return those of some paths that are regular files, or links to such."""
+    found = {}
+    for path in filter(os.path.isfile, paths):
+        with open(path, "rb") as file:
+            found[path] = HostFile(stat.S_IMODE(os.stat(path).st_mode), base64.b64encode(file.read()).decode())
+    return found

@@ -1,0 +1,1 @@
+"""What an app is: its version, names, mounts and permissions. Every machine imports these modules."""

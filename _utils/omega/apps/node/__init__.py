@@ -1,1 +1,0 @@
-"""The code of an app that runs on a node. `omega.apps` has the map."""

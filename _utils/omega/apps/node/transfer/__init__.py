@@ -1,1 +1,0 @@
-"""Copies the directories of an app between two nodes with rsync, through the workstation or the master."""

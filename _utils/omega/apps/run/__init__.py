@@ -1,0 +1,1 @@
+"""Starts, stops, releases and inspects an app on its node."""

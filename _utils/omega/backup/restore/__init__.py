@@ -1,0 +1,1 @@
+"""Restores files, volumes, apps and nodes, and tests the backups with drills."""

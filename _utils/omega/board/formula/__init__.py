@@ -1,0 +1,1 @@
+"""The formula's revisions on the master, and its code on the nodes."""

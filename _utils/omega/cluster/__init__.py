@@ -1,0 +1,1 @@
+"""Swarm's membership, Consul, and the secrets."""

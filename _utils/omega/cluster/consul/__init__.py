@@ -1,0 +1,1 @@
+"""Consul's client, locks, ACLs and servers."""

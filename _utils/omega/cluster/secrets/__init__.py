@@ -1,0 +1,1 @@
+"""The cluster's secrets, on the master."""

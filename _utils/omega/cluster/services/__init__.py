@@ -1,0 +1,1 @@
+"""Where the swarm's services run: their state, a node's drain, and the rebalancing."""

@@ -1,0 +1,1 @@
+"""The swarm's nodes: their membership, labels, tokens and maintenance."""

@@ -1,0 +1,1 @@
+"""What a node reports about itself: facts, metrics and probes."""

@@ -1,0 +1,1 @@
+"""The names and certificates of the ingress."""

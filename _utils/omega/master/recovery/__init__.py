@@ -1,0 +1,1 @@
+"""Restores or rebuilds Consul and the swarm."""

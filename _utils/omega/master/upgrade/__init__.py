@@ -1,0 +1,1 @@
+"""The rolling upgrade of the nodes' packages."""

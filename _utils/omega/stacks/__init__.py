@@ -1,0 +1,1 @@
+"""Deploys the Swarm services of stacks, and connects them to the ingress."""

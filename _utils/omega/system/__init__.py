@@ -1,0 +1,1 @@
+"""Files, processes, apt, systemd and the APIs of the daemons. Nothing here belongs to one feature."""

@@ -1,0 +1,1 @@
+"""`rpiomega deploy`: from a project to its plan."""

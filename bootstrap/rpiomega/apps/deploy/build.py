@@ -1,0 +1,262 @@
+"""Build the images of a compose file on a manager, and push them to the registry on the master."""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import re
+import shutil
+import tempfile
+import threading
+from collections import Counter
+from collections.abc import Callable, Collection
+from typing import IO, Any
+
+from omega.apps.images.built_registry import CollectImages, EnableRegistry
+from omega.apps.model import built_images
+from omega.system import process
+from rpiomega.apps.project import context
+from rpiomega.apps.project.compose import Project
+from rpiomega.errors import BadInput, NodeError, Refused
+from rpiomega.remote import boundary, states
+from rpiomega.remote.bulk import Row
+from rpiomega.remote.managers import connect_manager
+from rpiomega.remote.node import JOB_TIMEOUT, Node
+from rpiomega.remote.session import Session
+from rpiomega.remote.ssh import SshError, classify, shell
+
+STATES = ["firewall", "registry"]
+NOT_BUILT = "not-built-yet"
+LOCK = "/run/rpiomega-build.lock"
+_PUSHED = re.compile(r"^([0-9a-f]{12}): digest: (sha256:[0-9a-f]{64}) ", re.MULTILINE)
+# Build arguments that can be passed in the Docker CLI's environment, without changing its behaviour or the shell's.
+_EXPORTABLE = re.compile(r"(?!(?:PATH|HOME|IFS|TMPDIR)$|DOCKER_|BUILDX_|BUILDKIT_|LD_)[A-Za-z_][A-Za-z0-9_]*")
+
+
+def always_pulls(service: dict[str, Any]) -> bool:
+    """Return whether a service's `pull_policy` asks for the current image at each deployment."""
+    return str(service.get("pull_policy")).startswith(("always", "daily", "weekly", "every_"))
+
+
+class Builds:
+    """The builds of one deployment.
+
+    :param pull: pull newer base images
+    :param forced: the services to build even if a registry has their `image`
+    :ivar optional: {service: its image} of those that, as in Compose, are built only if that image is unavailable
+    :ivar problems: of the invalid `build` sections
+    :ivar architecture: of the images, after `run`
+    """
+
+    def __init__(self, session: Session, project: Project, pull: bool = False, forced: Collection[str] = ()):
+        self.session = session
+        self.project = project
+        self.architecture = ""
+        self.specs: dict[str, context.BuildSpec] = {}
+        self.problems: list[str] = []
+        self._tags: dict[str, str] = {}
+        self._host: Node | None = None  # the builder, if it also runs the images
+        self._pull = pull
+        self.optional: dict[str, str] = {}
+        for name, service in project.services.items():
+            if "build" not in service:
+                continue
+            if name in forced or "image" not in service or service.get("pull_policy") in ("build", "never"):
+                self.add(name)
+            else:
+                self.optional[name] = service["image"]
+
+    def add(self, name: str) -> None:
+        """Have `run` build a service, or add to `problems` why it cannot."""
+        try:
+            self.specs[name] = context.parse(self.project.services[name]["build"], f"service {name}", self._pull)
+        except BadInput as error:
+            self.problems.append(str(error))
+
+    @property
+    def unbuilt_images(self) -> dict[str, str]:
+        """{service: its image} of the services that are not among the `users`."""
+        built = self.users
+        return {name: service["image"] for name, service in self.project.services.items() if name not in built}
+
+    @property
+    def users(self) -> dict[str, str]:
+        """{service: the service that builds its image}. A service may use the `image` that another builds."""
+        services = self.project.services
+        builders = {services[name]["image"]: name for name in self.specs if "image" in services[name]}
+        shared = {name: builders[entry["image"]] for name, entry in services.items() if entry.get("image") in builders}
+        return shared | {name: name for name in self.specs}
+
+    def run(self, target: str = "") -> dict[str, str]:
+        """Build and push the images; return {service: image}. A dry run builds nothing, and uses the tag NOT_BUILT.
+
+        :param target: the node that will run them; by default, any node of the most common architecture
+        :raises Refused: ``build_failed``, ``push_failed``, or as `choose_builder`
+        """
+        if not self.specs:
+            return {}
+        if not self.session.dry_run:
+            self._prepare_registry()
+        builder, node, self.architecture = choose_builder(self.session, target)
+        images = {}
+        self._host = node if builder == target else None
+        for name, spec in self.specs.items():
+            self.session.say(f"{'would build' if self.session.dry_run else 'building'} {name} on {builder}")
+            version = NOT_BUILT
+            if not self.session.dry_run:
+                tag, digest = self._build(builder, node, spec, self._repository("push", name))
+                self._tags[context.repository(self.project.name, name).partition("/")[2]] = tag
+                version = f"{tag}@{digest}"
+            images[name] = f"{self._repository('pull', name)}:{version}"
+        return {name: images[built_by] for name, built_by in self.users.items()}
+
+    def collect(self) -> None:
+        """Delete the project's old images. Call this after the deployment has become healthy."""
+        if self._host:
+            # `docker image prune --all` leaves an image in use only one of its names, maybe not the one that runs.
+            remote = self._host.remote
+            names = [self._repository("push", name) for name in self.specs]
+            remote.run(remote.as_root(shell("docker", "image", "rm", *names)))
+        if self.specs:
+            collect_images(self.session, self.project.name, self._tags)
+
+    def _prepare_registry(self) -> None:
+        session = self.session
+        master = self.session.master()
+        if master.step(EnableRegistry()):
+            return
+        session.say("setting up the registry for built images on the master")
+        # The backups now include the images.
+        states.apply_on_node(session, session.site.master.name, [*STATES, "backup"])
+
+        def apply(row: Row) -> None:
+            states.apply_states(session.node(row.name, row, wait=0), STATES)
+
+        others = [name for name in session.site.nodes if name != session.site.master.name]
+        errors = session.run(others, apply).errors if others else {}
+        for name, error in errors.items():
+            session.warn(f"warning: {name} cannot use built images until the next `rpiomega apply`: {error.message}")
+        master.step(EnableRegistry(ready=True))
+
+    def _repository(self, access: str, service: str) -> str:
+        registry = f"{self.session.site.master.address}:{built_images.PORTS[access]}"
+        return f"{registry}/{context.repository(self.project.name, service)}"
+
+    def _build(self, builder: str, node: Node, spec: context.BuildSpec, repository: str) -> tuple[str, str]:
+        """Build and push an image, and return (tag, digest). The tag is the beginning of the image's ID."""
+        exported = {name: value for name, value in spec.args.items() if _EXPORTABLE.fullmatch(name)}
+        options = [f"--file={spec.dockerfile}", f"--label={built_images.LABEL}=true", *spec.options]
+        for name, value in spec.args.items():
+            options.append(f"--build-arg={name}" if name in exported else f"--build-arg={name}={value}")
+        # The values may be secret, so they precede the archive on standard input instead of being in the command.
+        exports = "\n".join(shell("export", f"{name}={value}") for name, value in exported.items())
+        source = spec.context if isinstance(spec.context, str) else "-"
+        script = f"""
+            set -e
+            exec 2>&1 9>{LOCK}
+            flock --nonblock 9 || {{ echo 'Waiting for another build'; flock 9; }}
+            read -r exports
+            (
+                eval "$(echo "$exports" | base64 -d)"
+                # An attestation contains the time of the build, so each build would have a new ID.
+                export BUILDX_NO_DEFAULT_ATTESTATIONS=1
+                exec {shell("docker", "build", "--force-rm", f"--tag={repository}", *options, "--", source)}
+            )
+            # Docker does not sync, and after a power cut each later build would reuse layers with empty files.
+            sync
+            image={shell(repository)}:$(docker image inspect --format '{{{{.Id}}}}' {shell(repository)} | cut -c 8-19)
+            docker tag {shell(repository)} "$image"
+            trap 'docker image rm "$image" >/dev/null' EXIT
+            echo "Pushing $image"
+            DOCKER_CONFIG={built_images.PUSH_CONFIG} docker push "$image"
+            docker image prune --force --filter label={built_images.LABEL} >/dev/null || true
+        """
+        with tempfile.TemporaryFile() as stdin:
+            stdin.write(base64.b64encode(exports.encode()) + b"\n")
+            if source == "-":
+                context.write_archive(spec, stdin)
+            stdin.seek(0)
+            code, output = stream(self.session, node, script, lambda sink: shutil.copyfileobj(stdin, sink))
+        pushed = _PUSHED.findall(output)
+        if not code and pushed:
+            return pushed[-1][0], pushed[-1][1]
+        cause = process.last_line(output)
+        if f"Pushing {repository}:" in output:
+            hint = "run `rpiomega apply`, and check the master's free space with `rpiomega doctor`"
+            raise Refused("push_failed", f"{builder} cannot push the image: {cause}", hint, spec.subject)
+        hint = "see the output above; the running version is unchanged"
+        raise Refused("build_failed", f"the build failed on {builder}: {cause}", hint, spec.subject)
+
+
+def stream(session: Session, node: Node, script: str, write: Callable[[IO[bytes]], object]) -> tuple[int, str]:
+    """Run a script as root and print its output as it arrives; return (exit code, output). Raise SshError.
+
+    :param write: writes the script's standard input
+    """
+    remote = node.remote
+    ssh = remote.start(remote.as_root(script))
+    errors = []
+
+    def send() -> None:
+        assert ssh.stdin
+        try:
+            with ssh.stdin:
+                write(ssh.stdin)
+        except BrokenPipeError, ValueError:  # the script has exited, and reports why
+            pass
+        except OSError as error:
+            errors.append(str(error))
+
+    sender = threading.Thread(target=send, daemon=True)
+    sender.start()
+    output = boundary.Output(ssh, remote.at, JOB_TIMEOUT, boundary.MAX_JOB_BYTES)
+    lines = []
+    try:
+        for line in output.lines():
+            lines.append(line.decode(errors="replace").rstrip())
+            session.say(f"  {lines[-1]}")
+    finally:
+        output.abort()
+        remote.ended(ssh)
+    sender.join()
+    stderr = output.stderr.decode(errors="replace")
+    if ssh.returncode == 255:
+        raise classify(stderr, remote.at, session.pool.settings)
+    return ssh.returncode or len(errors), "\n".join([*lines, stderr, *errors])
+
+
+def choose_builder(session: Session, target: str = "") -> tuple[str, Node, str]:
+    """Return (name, connection, architecture) of a manager with the architecture that most nodes at home have.
+
+    :param target: choose this node's architecture instead; if it is a manager, choose it, and return no architecture
+    :raises Refused: ``no_manager``; ``no_builder`` if the managers of that architecture are unreachable
+    """
+    if target and "manager" in session.site.nodes[target].roles:
+        return target, session.node(target), ""
+    first, node = connect_manager(session)
+    columns = "{{.Description.Hostname}} {{.Description.Platform.Architecture}}"
+    listed = node.remote.run(node.remote.as_root(f"docker node inspect --format '{columns}' $(docker node ls -q)"))
+    reported = dict(re.findall(r"^(\S+) (\w+)$", listed.stdout.decode(errors="replace"), re.MULTILINE))
+    counts = Counter(reported[name] for name in session.site.home_nodes if name in reported)
+    # The choice does not depend on which managers are up, so an outage never moves a service to other nodes.
+    managers = [manager.name for manager in session.site.managers if manager.name in reported]
+    if not managers:
+        cause = process.last_line(listed.stderr)
+        raise Refused("no_manager", f"cannot list the swarm's nodes: {cause}", "rpiomega status", first)
+    architecture = reported.get(target) or max((reported[name] for name in managers), key=lambda name: counts[name])
+    candidates = [name for name in managers if reported[name] == architecture]
+    if first in candidates:
+        return first, node, architecture
+    for name in candidates:
+        with contextlib.suppress(SshError):
+            return name, session.node(name, wait=0), architecture
+    cause = f"no manager of the architecture {architecture} is reachable: {', '.join(candidates) or 'there is none'}"
+    raise Refused("no_builder", cause, "rpiomega status")
+
+
+def collect_images(session: Session, stack: str, deployed: dict[str, str]) -> None:
+    """Run the step `CollectImages`. A failure is only a warning, because the stack itself is not affected."""
+    try:
+        session.master().step(CollectImages(context.repository(stack, "").rstrip("/"), deployed))
+    except NodeError as error:
+        session.warn(f"warning: the old images of {stack} were not deleted: {error.message}")

@@ -1,0 +1,1 @@
+"""`rpiomega top`."""

@@ -1,0 +1,218 @@
+"""Compares all that Docker reports of a project's containers with what Compose would create. One pure function."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+
+from omega.apps.migrate.settings import Settings
+from omega.apps.migrate.survey import Container, Image, Original
+from omega.apps.model import image_names
+from omega.system.service_data import is_anonymous, is_system_path
+from rpiomega.migrate import translation
+from rpiomega.migrate.translation import Section
+
+COUNT = "Containers"  # the key of a service that has too many
+# A container gets these from its image, unless it has its own (moby, daemon/commit.go: merge).
+_INHERITED = re.compile(
+    r"Config\.(Cmd|Entrypoint|StopSignal|User|WorkingDir|(Env|ExposedPorts|Healthcheck|Labels)\..*)"
+)
+_OF_THE_HOST = ("IPAM.", "Options.com.docker.network.driver.mtu=")  # in a network that does not name them
+_SHORT_ID = re.compile("[0-9a-f]{12}")  # also an earlier container's: Watchtower copies it to the next
+# {key: the values that dockerd chooses by its version and its kernel, if a service names none}
+_CHOSEN_BY_DOCKER = {
+    "HostConfig.CgroupnsMode": ("host", "private"),
+    "HostConfig.IpcMode": ("private", "shareable"),
+    "HostConfig.LogConfig.Type": ("journald", "json-file", "local"),
+}
+
+
+@dataclass(frozen=True)
+class Difference:
+    """A setting of a service, such as Config.User. The values may be secret; [] means that it is not set."""
+
+    service: str
+    key: str
+    running: list[str] = field(repr=False)
+    planned: list[str] = field(repr=False)
+
+
+def compare(original: Original, model: Section, images: Mapping[str, Image] | None = None) -> list[Difference]:
+    """
+    Return the settings in which the containers of a project's services differ from those that Compose would create.
+
+    The sources of bind mounts count only for the system's paths, because an import takes all others as they run.
+
+    :param model: as `Project.model`
+    :param images: {service: the image that it will get}; by default, the one that it runs
+    """
+    services = {f"container:{item.name}": f"service:{item.service}" for item in original.containers}
+    found = []
+    for name, service in model["services"].items():
+        containers = [container for container in original.containers if container.service == name]
+        count = translation.count_of(service)
+        if len(containers) > count:
+            found.append(Difference(name, COUNT, [container.name for container in containers], [str(count)]))
+            continue
+        for container in containers:
+            planned = _planned(service, model, (images or {}).get(name, container.runs))
+            running = dict(container.settings)
+            _align_names(running, planned, container, service, original.name)
+            _align_aliases(running, planned, container, service)
+            _align_references(running, planned, services)
+            _align_defaults(running, planned, service)
+            _align_mounts(running, planned)
+            _add_definitions(running, planned, container, model)
+            keys = sorted(key for key in {*running, *planned} if running.get(key, []) != planned.get(key, []))
+            found += [Difference(name, key, running.get(key, []), planned.get(key, [])) for key in keys]
+        found += _between_replicas(name, containers)
+    return found
+
+
+def _planned(service: Section, model: Section, image: Image) -> Settings:
+    inherited = {key: value for key, value in image.settings.items() if _INHERITED.fullmatch(key)}
+    if service.get("entrypoint") is not None:
+        inherited.pop("Config.Entrypoint", None)
+    if service.get("entrypoint"):
+        inherited.pop("Config.Cmd", None)
+    if service.get("working_dir"):
+        inherited.pop("Config.WorkingDir", None)
+    planned = inherited | translation.of_service(service, model)
+    planned["Config.Volumes"] = image.settings.get("Config.Volumes", [])
+    return planned
+
+
+def _between_replicas(name: str, containers: list[Container]) -> Iterator[Difference]:
+    """All containers of an app's service get the same volumes, so the data of only one would arrive."""
+    sources: dict[str, set[str]] = {}
+    for container in containers:
+        for mount in container.mounts:
+            sources.setdefault(mount.target, set()).add(mount.volume or mount.path or "")
+    for target, found in sources.items():
+        if len(found) > 1:
+            yield Difference(name, f"Mounts.{target}", sorted(found), [min(found)])
+
+
+# Each of the following functions changes both sides, so that two spellings of one setting become equal.
+
+
+def _align_names(running: Settings, planned: Settings, container: Container, service: Section, project: str) -> None:
+    """Docker and Compose give a container a name and a host name by themselves."""
+    usual = re.fullmatch(rf"{re.escape(project)}[-_]{re.escape(container.service)}[-_][0-9]+", container.name)
+    if "container_name" in service or not usual:
+        running["Name"] = [container.name]
+        planned["Name"] = [service.get("container_name", "")]
+
+    hostname = "".join(running.get("Config.Hostname", []))
+    shares_names = re.match("host$|container:|service:", service.get("network_mode", "")) or service.get("uts")
+    if "hostname" not in service and (shares_names or _SHORT_ID.fullmatch(hostname)):
+        running.pop("Config.Hostname", None)
+    if "domainname" not in service and shares_names:
+        running.pop("Config.Domainname", None)
+
+    image = "".join(running.pop("Config.Image", []))
+    if planned.pop("Config.Image", None) and not image.startswith("sha256:"):
+        running["Config.Image"] = [image_names.full_tag(image)]
+        planned["Config.Image"] = [image_names.full_tag(service["image"])]
+
+
+def _align_aliases(running: Settings, planned: Settings, container: Container, service: Section) -> None:
+    """A container's own names are among its aliases, and its links are listed once for each network."""
+    own = {container.name, container.service, *container.settings.get("Config.Hostname", [])}
+    for side in (running, planned):
+        links = side.pop("HostConfig.Links", [])
+        for key in [key for key in side if key.startswith("Networks.")]:
+            if key.endswith(".Aliases"):
+                aliases = set(side[key]) - own
+                side[key] = sorted(alias for alias in aliases if not _SHORT_ID.fullmatch(alias))
+            elif key.endswith(".Links"):
+                links = [*links, *side.pop(key)]
+        side["HostConfig.Links"] = sorted({re.split("[:/]", link)[-1] for link in links})
+    if service.get("links"):  # Compose also links each container by its own name, and by its number
+        named = planned["HostConfig.Links"]
+        running["HostConfig.Links"] = [link for link in running["HostConfig.Links"] if link in named]
+
+
+def _align_references(running: Settings, planned: Settings, services: Mapping[str, str]) -> None:
+    """Compose turns service:NAME into the ID of a container."""
+    for side in (running, planned):
+        for key in ("HostConfig.IpcMode", "HostConfig.NetworkMode", "HostConfig.PidMode", "HostConfig.VolumesFrom"):
+            side[key] = sorted(services.get(entry, entry) for entry in side.get(key, []))
+
+
+def _align_defaults(running: Settings, planned: Settings, service: Section) -> None:
+    """Docker fills in what a service leaves open."""
+    for key, values in _CHOSEN_BY_DOCKER.items():
+        if not planned.get(key) and "".join(running.get(key, [])) in values:
+            del running[key]
+    for key in [key for key in running if key.startswith("HostConfig.LogConfig.Config.max-")]:
+        planned.setdefault(key, running[key])  # how much of the log is kept is in daemon.json
+    memory = _number(running, "HostConfig.Memory")
+    if "HostConfig.MemorySwap" not in planned and _number(running, "HostConfig.MemorySwap") in (-1, 2 * memory):
+        running.pop("HostConfig.MemorySwap", None)
+    if math.isclose(_number(running, "HostConfig.NanoCpus"), _number(planned, "HostConfig.NanoCpus"), rel_tol=1e-6):
+        planned["HostConfig.NanoCpus"] = running.get("HostConfig.NanoCpus", [])  # Compose computes with 32 bits
+    for side in (running, planned):
+        if side.get("Config.Entrypoint") == [""]:
+            del side["Config.Entrypoint"]
+        side["HostConfig.ExtraHosts"] = sorted(
+            re.sub(r"[][]", "", item) for item in side.get("HostConfig.ExtraHosts", [])
+        )
+
+    # A network's entry has the address in use, whoever has chosen it, and none while the container is stopped.
+    keys = [key for key in running if key.startswith("Networks.") and key.endswith(".MacAddress")]
+    in_use = {address for key in keys for address in running.pop(key)}
+    chosen = {address.lower().replace("-", ":") for address in running.pop("Config.MacAddress", [])}
+    named = translation.mac_addresses(service)
+    running["Config.MacAddress"] = sorted(chosen | (named & in_use if in_use else named))
+    planned["Config.MacAddress"] = sorted(named)
+
+
+def _number(settings: Settings, key: str) -> int:
+    """Return 0 for a setting that is no number."""
+    text = "".join(settings.get(key, []))
+    return int(text) if re.fullmatch("-?[0-9]{1,20}", text) else 0
+
+
+def _align_mounts(running: Settings, planned: Settings) -> None:
+    """A container also has the volumes that its image declares, and the mounts of its `volumes_from`."""
+    running.pop("Config.Volumes", None)  # each is among its mounts
+    declared = planned.pop("Config.Volumes")
+    for key in [key for key in running if key.startswith("Mounts.")]:
+        mount = running[key]
+        if key not in planned:
+            is_declared = "Type=volume" in mount and key.removeprefix("Mounts.") in declared
+            if is_declared or "Inherited=true" in mount:
+                del running[key]
+            continue
+        source = _source(mount)
+        is_anonymous_volume = "Type=volume" in mount and not _source(planned[key])
+        if is_anonymous_volume or ("Type=bind" in mount and not is_system_path(source)):
+            for side in (running, planned):
+                side[key] = [word for word in side[key] if not word.startswith(("Source=", "Inherited="))]
+
+
+def _source(mount: list[str]) -> str:
+    return next((word.removeprefix("Source=") for word in mount if word.startswith("Source=")), "")
+
+
+def _add_definitions(running: Settings, planned: Settings, container: Container, model: Section) -> None:
+    """Add the networks and volumes that Compose would create again. Docker chooses the addresses that nobody names."""
+    for network in model["networks"].values():
+        name = network["name"]
+        if not network.get("external") and name in container.networks:
+            wanted = translation.of_network(network)
+            found = [word for word in container.networks[name] if word in wanted or not word.startswith(_OF_THE_HOST)]
+            running[f"Network.{name}"] = found
+            planned[f"Network.{name}"] = wanted
+    mounts = {mount.volume: mount for mount in container.mounts if not is_anonymous(mount.volume)}
+    for volume in model["volumes"].values():
+        name = volume["name"]
+        if not volume.get("external") and name in mounts:
+            running[f"Volume.{name}"] = mounts[name].definition
+            planned[f"Volume.{name}"] = translation.of_volume(volume)
+            if mounts[name].path:  # it binds a directory
+                for side in (running, planned):
+                    side[f"Volume.{name}"] = [word for word in side[f"Volume.{name}"] if "Options.device=" not in word]

@@ -1,0 +1,476 @@
+"""Finds out what an import would do with each project. It changes neither the old host, the cluster nor the site."""
+
+from __future__ import annotations
+
+import contextlib
+from collections import Counter
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+
+from omega.apps.data import libraries
+from omega.apps.images import images
+from omega.apps.migrate import originals, survey
+from omega.apps.migrate.survey import Container, Original, Survey
+from omega.apps.model import groups, image_names, naming, ownership, permissions
+from omega.apps.model.mounts import normalized
+from omega.apps.model.path_index import PathIndex
+from omega.apps.model.permissions import Footprint
+from omega.apps.model.version import AppVersion
+from omega.apps.run import control
+from omega.plans.facts import manager_logins
+from omega.plans.importing import AGAIN
+from omega.system.errors import Failure
+from omega.system.service_data import is_system_path, within
+from rpiomega.apps import records
+from rpiomega.apps.cluster import SshCluster
+from rpiomega.apps.deploy import listing, run
+from rpiomega.apps.deploy.app import AppDeployment, DeployRequest, ImportedFrom
+from rpiomega.apps.lock import DeploymentLock
+from rpiomega.apps.project import names
+from rpiomega.apps.project.app import convert
+from rpiomega.apps.project.compose import Project
+from rpiomega.errors import BadInput, Refused
+from rpiomega.migrate import data, fetch, findings, override
+from rpiomega.migrate.candidate import Candidate, OldHost
+from rpiomega.migrate.destination import Destination
+from rpiomega.migrate.proxy import ProxyImport
+from rpiomega.remote.session import Session
+
+Group = list[Candidate]
+
+
+@dataclass(frozen=True)
+class ImportRequest:
+    """The arguments of `rpiomega import`. `host`: [USER@]HOST, or a node. `timeout`: seconds."""
+
+    host: str
+    projects: tuple[str, ...] = ()
+    node: str = ""
+    allow: tuple[str, ...] = ()
+    with_registry_auth: bool = False
+    timeout: int = 300
+    proxy: str = ""
+
+
+@dataclass
+class _Muted(Session):
+    """A session that asks nothing, and keeps its output in `lines` until `is_muted` ends."""
+
+    lines: list[str] = field(default_factory=list)
+    is_muted: bool = True
+
+    @classmethod
+    def of(cls, session: Session, site_folder: Path, dry_run: bool) -> _Muted:
+        """Return one with the site and the connections of a session, as if its site file were in `site_folder`."""
+        muted = cls(site_folder / session.site_file.name, wait=session.wait, dry_run=dry_run, yes=True)
+        vars(muted).update(site=session.site, pool=session.pool, log_folder=session.log_folder)
+        return muted
+
+    def say(self, *lines: str) -> None:
+        if self.is_muted:
+            self.lines += lines
+        else:
+            super().say(*lines)
+
+    def warn(self, *lines: str) -> None:
+        if self.is_muted:
+            self.lines += lines
+        else:
+            super().warn(*lines)
+
+
+class Examination:
+    """Examines the projects of a host, in a private copy of their files below `scratch`. Raises Failure."""
+
+    def __init__(self, cluster: SshCluster, host: OldHost, request: ImportRequest, scratch: Path) -> None:
+        self.cluster = cluster
+        self.host = host
+        self.request = request
+        self._site_folder = scratch.resolve() / "site"
+        self._mirror = fetch.Mirror(cluster, host.name, scratch.resolve() / "host")
+        self._deployed = cluster.read_records()
+        self._examined = {original.name: _ids(original) for original in host.survey.projects}
+        self._users = _index_by_data(host.survey)
+        self._load = Counter(map(cluster.placement.holder, cluster.placement.apps))  # apps on each node
+        self.is_in_place = host.is_node and request.node in ("", host.name)
+        self.proxy_lines: list[str] = []  # after `find_groups`: what becomes of the owner's proxy
+
+    def find_groups(self) -> list[Group]:
+        """Return the projects to import, in the order of their import. Those of a group change over together."""
+        pending = [original for original in self.host.survey.projects if not self.is_imported(original)]
+        wanted = set(self.request.projects) or {item.name for item in pending if _is_in_use(item)}
+        # Elsewhere, a project that was not named comes along with those that need it.
+        relevant = [item for item in pending if item.name in wanted or _is_in_use(item)]
+        candidates = [self._read(original) for original in relevant]
+        proxy = ProxyImport(self.cluster, self.host, self.request.proxy, self._deployed, self.is_in_place)
+        candidates, self.proxy_lines = proxy.settle(candidates, self._read_others(relevant), wanted)
+        for candidate in candidates:
+            with _noting_problems(candidate):
+                self._write(candidate)
+
+        found = [group for group in self._partition(candidates) if any(item.name in wanted for item in group)]
+        found.sort(key=lambda group: any(candidate.is_proxy for candidate in group))
+        for group in found:
+            self._place(group)
+        self._add_shared_findings([candidate for group in found for candidate in group if not candidate.problems])
+        return found
+
+    def is_imported(self, original: Original) -> bool:
+        """Return whether an earlier import has finished, and its app still exists."""
+        if not original.handover or original.name not in self._deployed:
+            return False
+        # The host could claim any phase, to get its files deployed on the data of a listed app.
+        is_listed = original.name in self.cluster.session.site.apps
+        phase = original.handover.phase
+        return phase == originals.FINISHED or (phase == originals.HANDED_OVER and is_listed)
+
+    # -- each project --------------------------------------------------------------------------------------
+
+    def _read(self, original: Original) -> Candidate:
+        candidate = Candidate(original, is_resumed=self._is_handed_over(original))
+        with _noting_problems(candidate):
+            records.require_own(self.cluster.session, original.name)
+            deployed = self._deployed.get(original.name)
+            if deployed and not (candidate.is_resumed and self._is_from_an_import(deployed.source)):
+                hint = f"remove that with `rpiomega rm {original.name}`, which keeps its data, or rename the project"
+                raise BadInput(f"the cluster already has an app or a stack {original.name}", hint)
+            candidate.files, project = fetch.fetch_project(self._mirror, original)
+            self._read_data(candidate, project)
+            override.complete(candidate, candidate.files, project)
+            findings.add(candidate, project)
+            candidate.left = data.left_behind(original, candidate.data, self._with_content(candidate.files.written))
+            fetch.fetch_mounted(candidate.files, candidate.data)
+            fetch.fetch_contexts(candidate.files, project, candidate.data)
+            candidate.project = project
+        return candidate
+
+    def _read_others(self, relevant: Collection[Original]) -> list[Candidate]:
+        """Return the projects of earlier imports, and a stopped proxy: its logins may be those of the candidates."""
+        names = {original.name for original in relevant}
+        others = [Candidate(original) for original in self.host.survey.projects if original.name not in names]
+        others = [other for other in others if other.is_proxy or self.is_imported(other.original)]
+        for other in others:
+            with _noting_problems(other):
+                _, other.project = fetch.fetch_project(self._mirror, other.original)
+        return others
+
+    def _is_handed_over(self, original: Original) -> bool:
+        handover = original.handover
+        if not handover or handover.phase != originals.HANDED_OVER or original.is_active:
+            return False
+        if handover.node not in self.cluster.site.addresses:
+            return False
+        return self.cluster.query(handover.node, control.read_state, original.name) is not None
+
+    def _is_from_an_import(self, source: str) -> bool:
+        folder = listing.site_folder(self.cluster.session)
+        return (folder / source).is_relative_to(folder / fetch.APPS)
+
+    def _read_data(self, candidate: Candidate, project: Project) -> None:
+        original = candidate.original
+        candidate.data = data.collect(original, project)
+        for item in candidate.data:
+            may_be_copied = not self.is_in_place or item.is_plain_volume or within(item.origin, original.folder)
+            if item.origin:
+                facts = self.cluster.call(self.host.name, survey.describe, [item.origin], may_be_copied)
+                if item.origin not in facts:
+                    raise Refused("invalid_answer", f"{self.host.name} has not described {item.origin}", AGAIN)
+                item.facts = facts[item.origin]
+        foreign = [mount for container in self._other_users(candidate, {original.name}) for mount in container.mounts]
+        data.choose_places(candidate.data, original, project, foreign, self.is_in_place)
+
+    def _with_content(self, paths: Collection[str]) -> list[str]:
+        absolute = [normalized(path) for path in paths if path.startswith("/") and not is_system_path(path)]
+        found = self.cluster.query(self.host.name, survey.with_content, absolute) if absolute else []
+        return [path for path in absolute if path in found]
+
+    def _other_users(self, candidate: Candidate, without: Collection[str]) -> list[Container]:
+        """Return the containers that mount a part of a candidate's data, `without` those of some projects."""
+        keys = [key for item in candidate.data for key in (item.origin, item.volume) if key]
+        users = [user for key in keys for user in self._users.overlapping(key)]
+        return list({container.name: container for project, container in users if project not in without}.values())
+
+    def _write(self, candidate: Candidate) -> None:
+        """Put a project into the private site folder, and read it from there."""
+        if candidate.problems or not candidate.files:
+            return
+        candidate.problems += candidate.files.conflicts(listing.site_folder(self.cluster.session))
+        candidate.files.write(self._site_folder, candidate.override)
+        candidate.load(self._site_folder)
+        if candidate.override:
+            candidate.notes.append(f"{candidate.files.override_path} will have the settings that differ in the cluster")
+
+    # -- groups and their nodes ----------------------------------------------------------------------------
+
+    def _partition(self, candidates: Sequence[Candidate]) -> Iterator[Group]:
+        by_name = {candidate.name: candidate for candidate in candidates}
+        versions = [convert(candidate.project).version for candidate in candidates if candidate.project]
+        yield from ([candidate] for candidate in candidates if not candidate.project)
+        for members in groups.partition(versions):
+            group = [by_name[version.name] for version in members]
+            if self.is_in_place and not any(map(_joins_a_container, members)):
+                yield from ([candidate] for candidate in group)  # their networks and paths stay shared meanwhile
+            else:
+                yield group
+
+    def _place(self, group: Group) -> None:
+        """Choose the node of a group: the first one on which nothing speaks against it."""
+        problems: dict[str, list[str]] = {}
+        if not any(candidate.problems for candidate in group):
+            for node in self._nodes_for(group):
+                trial = [replace(candidate, node=node, notes=list(candidate.notes), problems=[]) for candidate in group]
+                self._preview(trial, node)
+                if not any(candidate.problems for candidate in trial):
+                    group[:] = trial
+                    self._load[node] += len(group)
+                    return
+                problems = problems or {candidate.name: candidate.problems for candidate in trial}
+        for candidate in group:
+            candidate.problems += problems.get(candidate.name, [])
+        blocked = ", ".join(candidate.name for candidate in group if candidate.problems)
+        for candidate in group:
+            if not candidate.problems:
+                candidate.problems.append(f"it belongs together with {blocked}")
+
+    def _nodes_for(self, group: Group) -> list[str]:
+        for candidate in group:
+            if candidate.is_resumed and candidate.original.handover:
+                return [candidate.original.handover.node]
+        if self.request.node or self.is_in_place:
+            return [self.request.node or self.host.name]
+        site = self.cluster.site
+        home = [node for node in site.addresses if node not in site.remote]
+        available = [node for node in home if self.cluster.placement.node_id(node)] or home
+        # The node of an interrupted import has most of the data.
+        earlier = [item.original.handover.node for item in group if item.original.handover]
+        earlier += [self.cluster.placement.holder(item.name) for item in group]
+        return sorted(available, key=lambda node: (node not in earlier, self._load[node]))
+
+    def _preview(self, group: Group, node: str) -> None:
+        with _noting_problems(group[0]):
+            destination = Destination(self.cluster, self.host, node, group)
+            group[0].problems += destination.problems()
+            for candidate in group:
+                candidate.notes += destination.notes(candidate)
+                candidate.permissions = destination.permissions(candidate.data)
+                with _noting_problems(candidate):
+                    self._preview_deployment(candidate)
+        if len(group) > 1:
+            group[0].notes.append(f"it changes over together with {', '.join(other.name for other in group[1:])}")
+            for candidate in group[1:]:
+                candidate.notes.append(f"it changes over together with {group[0].name}")
+
+    def _preview_deployment(self, candidate: Candidate) -> None:
+        session = self.cluster.session
+        holder = self.cluster.placement.holder(candidate.name)
+        if holder not in ("", candidate.node):
+            hint = f"add --node {holder}, which sets it aside; or delete it: rpiomega rm {candidate.name} --volumes"
+            raise Refused("other_data", f"{holder} has the data of an earlier app {candidate.name}", hint)
+        muted = _Muted.of(session, self._site_folder, dry_run=True)
+        deployment = self._prepare(muted, candidate, DeploymentLock(candidate.name))
+        candidate.record = deployment.facts.record
+        domain = session.site.ingress.domain
+        candidate.names = [f"{name}.{domain or 'local'}" for name in names.likely_names(deployment.name_plan, domain)]
+        for line in muted.lines:
+            if line.startswith(("note: ", "warning: ", "without --dry-run")):
+                candidate.notes.append(line.removeprefix("note: "))
+        candidate.notes += [f"service {name} is built again from its Dockerfile" for name in deployment.builds.specs]
+        candidate.notes += self._notes_on_the_move(candidate)
+
+    def _notes_on_the_move(self, candidate: Candidate) -> Iterator[str]:
+        if self.is_in_place:
+            return
+        yield from findings.of_another_machine(candidate.original, candidate.node)
+        host = self.host
+        containers = candidate.original.containers
+        if ports := sorted({port for container in containers for port in container.ports}):
+            address = self.cluster.site.addresses[candidate.node]
+            yield f"its ports move from {host.name} to {address}: {', '.join(ports)}"
+        for container in containers:
+            for key, value in container.environment.items():
+                if host.address and host.address in value:
+                    yield f"service {container.service}: {key} still names {host.address}"
+
+    def _add_shared_findings(self, candidates: Sequence[Candidate]) -> None:
+        """Add what the dry runs cannot know, because they see only the apps that are deployed."""
+        footprints = {candidate.name: Footprint.of(candidate.name, candidate.record) for candidate in candidates}
+        neighbours = _neighbours(footprints.values())
+        for candidate in candidates:
+            assert candidate.record
+            others = [footprints[name] for name in sorted(neighbours[candidate.name])]
+            shared = permissions.compare(candidate.name, None, candidate.record, others).wanted
+            candidate.permissions = candidate.record.permissions | shared | candidate.permissions
+            left_behind = [container for container in self._other_users(candidate, footprints) if container.is_active]
+            candidate.notes += data.other_users(candidate.data, left_behind)
+
+    # -- the deployment ------------------------------------------------------------------------------------
+
+    def prepare(self, candidate: Candidate, lock: DeploymentLock) -> AppDeployment:
+        """Pull or build the images of a candidate's `project`, and return its deployment. It asks nothing."""
+        session = self.cluster.session
+        muted = _Muted.of(session, session.site_file.parent, dry_run=False)
+        session.say(f"getting the images of {candidate.name} on {candidate.node}")
+        try:
+            deployment = self._prepare(muted, candidate, lock)
+        except Failure:
+            session.say(*muted.lines)  # such as those of a build
+            raise
+        finally:
+            muted.is_muted = False
+        if not candidate.is_resumed:
+            self._require_same_builds(candidate, deployment)
+        return deployment
+
+    def _require_same_builds(self, candidate: Candidate, deployment: AppDeployment) -> None:
+        """A base image may have moved on to a version that converts the data. Raise Refused."""
+        assert candidate.project
+        version = deployment.facts.record.version
+        built = {}
+        for name, builder in deployment.builds.users.items():
+            image = version.located(version.services[name]["image"])
+            built[name] = (builder, self.cluster.query(candidate.node, survey.read_image, image))
+        if built and (problems := list(findings.of_builds(candidate.original, candidate.project, built))):
+            raise Refused("other_image", "; ".join(problems), f"on {self.host.name}, {findings.REBUILD}")
+
+    def require_same_containers(self, group: Group) -> None:
+        """An updater may have replaced a container since the table was printed. Raise Refused."""
+        names = [candidate.name for candidate in group if not candidate.is_resumed]
+        present = {item.name: _ids(item) for item in self.cluster.call(self.host.name, survey.read, names).projects}
+        for name in names:
+            if present.get(name) != self._examined[name]:
+                raise Refused("changed", f"the containers of {name} have changed since they were compared", AGAIN)
+
+    def _prepare(self, session: Session, candidate: Candidate, lock: DeploymentLock) -> AppDeployment:
+        assert candidate.project
+        pins = self._choose_images(candidate, candidate.project)
+        project = _pinned(candidate.project, pins)
+        request = DeployRequest(
+            kind=run.APP,
+            node=candidate.node,
+            build=True,
+            with_registry_auth=self.request.with_registry_auth,
+            timeout=self.request.timeout,
+            allow=(permissions.ALL,),
+            original=ImportedFrom(pins, self._guess_uses(project), self.host.is_node),
+        )
+        deployment = run.prepare(session, project, request, lock)
+        assert isinstance(deployment, AppDeployment)
+        if deployment.facts.report.adopted:
+            volume = min(deployment.facts.report.adopted)
+            raise Refused("other_data", f"{candidate.node} has a volume {volume} with other data", "remove it first")
+        return deployment
+
+    def _choose_images(self, candidate: Candidate, project: Project) -> dict[str, str]:
+        """Return the pins of the images that run, except those that have to be built instead. Raise Refused."""
+        pins = _pins_of(candidate, project)
+        keys = set(map(image_names.login_key, pins)) if self.request.with_registry_auth else set()
+        logins = manager_logins(self.cluster, keys)
+        available = self.cluster.query(candidate.node, images.inspect, list(pins.values()), logins)
+        # Without a digest, a registry's image of that name would be another one.
+        missing = {image for image, pin in pins.items() if pin not in available or not ("@" in pin or self.is_in_place)}
+        built = {service.get("image") for service in project.services.values() if "build" in service}
+        for image in sorted(missing - built):
+            hint = "push it to a registry, and pull it from there; for a private one, see `rpiomega help import images`"
+            raise Refused("no_image", f"{candidate.node} cannot pull the {image} that runs on {self.host.name}", hint)
+        return {image: pin for image, pin in pins.items() if image not in missing}
+
+    def _guess_uses(self, project: Project) -> dict[str, str]:
+        """Return `AppVersion.uses` for the host paths, from their content on the old host."""
+        version = convert(project).version
+        paths = [path for path in version.data_paths() if not within(path, naming.folder_of(version.name))]
+        guesses = self.cluster.query(self.host.name, libraries.suggest, version.without_settings(), paths)
+        return {path: ownership.LIBRARY if guesses.get(path) else libraries.UNDECIDED for path in paths}
+
+
+def _index_by_data(found: Survey) -> PathIndex[tuple[str, Container]]:
+    """Return (its project or "", container) by the paths and volumes that it mounts."""
+    index = PathIndex[tuple[str, Container]]()
+    users = [("", container) for container in found.loose]
+    users += [(original.name, container) for original in found.projects for container in original.containers]
+    for user in users:
+        for mount in user[1].mounts:
+            for key in filter(None, (mount.path, mount.volume)):
+                index.add(key, user)
+    return index
+
+
+def _neighbours(footprints: Collection[Footprint]) -> dict[str, set[str]]:
+    """Return {app: those with which it shares data, and one other user of each of its networks and volumes}."""
+    users = PathIndex[str]()
+    writers = PathIndex[str]()
+    first_users: dict[str, list[str]] = {}
+    for footprint in footprints:
+        for resource in footprint.resources:
+            first_users[resource] = [*first_users.get(resource, []), footprint.name][:2]
+        for mount in footprint.mounts:
+            users.add(mount.path, footprint.name)
+            if mount.writable:
+                writers.add(mount.path, footprint.name)
+    found = {}
+    for footprint in footprints:
+        names = {name for resource in footprint.resources for name in first_users[resource]}
+        for mount in footprint.mounts:
+            if not mount.is_system:
+                names.update((users if mount.writable else writers).overlapping(mount.path))
+        found[footprint.name] = names - {footprint.name}
+    return found
+
+
+def _is_in_use(original: Original) -> bool:
+    """Whether a project runs, or an import that has not finished has stopped it."""
+    return original.is_active or (original.handover is not None and original.handover.phase != originals.FINISHED)
+
+
+def _ids(original: Original) -> set[str]:
+    return {container.id for container in original.containers}
+
+
+def _pins_of(candidate: Candidate, project: Project) -> dict[str, str]:
+    """Return {image of the files: a name for the one that runs}. Raise Refused if no name means that image."""
+    pins: dict[str, str] = {}
+    for container in candidate.original.containers:
+        if container.service not in project.services:
+            continue
+        image = project.services[container.service].get("image", "")
+        pin = f"{image}@{container.digest}" if image and container.digest and "@" not in image else image
+        is_nameless = container.image.startswith("sha256:") and container.image != image
+        is_lost = (container.is_image_replaced or is_nameless) and not (image and container.digest)
+        is_ambiguous = image and pins.setdefault(image, pin) != pin
+        if (is_lost or is_ambiguous) and not candidate.is_resumed:
+            cause = f"service {container.service}: its Image is no longer the one that {image or container.image} means"
+            raise Refused("other_image", cause, findings.RECREATE)
+    return pins
+
+
+def _joins_a_container(version: AppVersion) -> bool:
+    services = version.services.values()
+    references = [service.get("network_mode", "") for service in services]
+    references += [entry for service in services for entry in service.get("volumes_from", [])]
+    return any(reference.startswith("container:") for reference in references)
+
+
+def _pinned(project: Project, pins: Collection[str]) -> Project:
+    """Return a project without the keys that would replace these images: `build`, and `pull_policy: always`."""
+    services = {}
+    for name, service in project.services.items():
+        services[name] = dict(service)
+        if service.get("image") in pins:
+            services[name].pop("build", None)
+            if "build" in service or service.get("pull_policy") != "never":
+                services[name].pop("pull_policy", None)
+    return replace(project, model={**project.model, "services": services})
+
+
+@contextlib.contextmanager
+def _noting_problems(candidate: Candidate) -> Iterator[None]:
+    """Add a refusal of the block to a candidate's problems. A lost connection ends the command instead."""
+    try:
+        yield
+    except (BadInput, Refused) as error:
+        candidate.problems += _describe(error)
+
+
+def _describe(error: Failure) -> list[str]:
+    notes = [note.strip() for note in getattr(error, "__notes__", [])]
+    return notes or ["; ".join(filter(None, [error.message, error.hint]))]

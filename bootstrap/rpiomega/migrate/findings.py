@@ -1,0 +1,160 @@
+"""Decides which differences between a project and its app the table prints, and which refuse the import."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from omega.apps.migrate.survey import UNHEALTHY, Image, Original
+from omega.system import routes
+from omega.system.service_data import is_system_path
+from rpiomega.apps.project.compose import CLOCK_FILES, Project
+from rpiomega.apps.proxy.container import configs_of
+from rpiomega.migrate import comparison
+from rpiomega.migrate.candidate import Candidate
+from rpiomega.migrate.comparison import Difference
+
+REBUILD = "run `docker compose build --pull` and `docker compose up -d`, and check the app; or push its image"
+RECREATE = "run `docker compose up -d --force-recreate` for it, and check that it works"
+MAX_KEYS = 8  # in one message
+# Docker drops a limit that the kernel does not support, as that of Raspberry Pi OS does for the memory.
+_LIMIT = re.compile(r"HostConfig\.(Blkio|Cpu|Memory|NanoCpus|OomKillDisable|PidsLimit).*")
+_OF_DAEMON_JSON = re.compile(r"HostConfig\.(LogConfig|Ulimits)\..*")
+
+
+def add(candidate: Candidate, project: Project) -> None:
+    """Add to a candidate's `problems` and `notes`. `project`: as read from its own files, without the `override`."""
+    original = candidate.original
+    candidate.problems += _state_problems(original, project)
+    candidate.notes += _notes(original, project)
+    if candidate.is_resumed:  # its app has started, and has the newest data
+        return
+    refused = []
+    for difference in comparison.compare(original, _with_override(project, candidate.override)):
+        if note := _note_for(difference):
+            candidate.notes.append(f"service {difference.service}: {note}")
+        elif difference.key == comparison.COUNT:
+            cause = f"service {difference.service} has more containers than its files: {', '.join(difference.running)}"
+            candidate.problems.append(f"{cause}; remove those that you do not need with `docker rm`")
+        else:
+            refused.append(difference)
+    for service, keys in _keys_by_service(refused).items():
+        candidate.problems.append(f"service {service}: its container differs from the files in {keys}")
+    if refused:
+        candidate.problems.append(f"put any variables from your shell into .env, then {RECREATE}")
+
+
+def _with_override(project: Project, override: Mapping[str, Any]) -> dict[str, Any]:
+    services = project.services
+    for name, changes in override.get("services", {}).items():
+        environment = {**services[name].get("environment", {}), **changes.get("environment", {})}
+        services[name] = {**services[name], "environment": environment}
+    return {**project.model, "services": services}
+
+
+def _note_for(difference: Difference) -> str:
+    """Return the table's line for a difference that comes from the machine, and that no file could remove; or ""."""
+    key = difference.key
+    if _LIMIT.fullmatch(key) and difference.planned and difference.running in ([], ["-1"]):
+        return f"its limit {key} has no effect now, and will have one"
+    if _OF_DAEMON_JSON.fullmatch(key) and not difference.planned:
+        return f"{key} is not in its files, so it gets the node's default"
+    is_clock = any(f"Source={path}" in difference.running for path in CLOCK_FILES)
+    if is_clock and sorted([*difference.running, "ReadOnly=true"]) == difference.planned:
+        return f"{key.removeprefix('Mounts.')} becomes read-only"
+    return ""
+
+
+def _keys_by_service(differences: Sequence[Difference]) -> dict[str, str]:
+    keys: dict[str, list[str]] = {}
+    for difference in differences:
+        keys.setdefault(difference.service, []).append(difference.key)
+    texts = {}
+    for service, found in keys.items():
+        found = list(dict.fromkeys(found))
+        more = f" and {len(found) - MAX_KEYS} more" if len(found) > MAX_KEYS else ""
+        texts[service] = ", ".join(found[:MAX_KEYS]) + more
+    return texts
+
+
+def _state_problems(original: Original, project: Project) -> Iterator[str]:
+    """Yield why the containers cannot show what a working app answers."""
+    for container in original.containers:
+        subject = f"service {container.service}"
+        if container.service not in project.services:
+            if container.is_active:
+                yield f"{subject} runs, but is not in the project's files; remove its container, or add it"
+        elif container.state in ("restarting", UNHEALTHY):
+            yield f"{subject} is {container.state}; repair it, or remove it from the project"
+
+
+def _notes(original: Original, project: Project) -> Iterator[str]:
+    """Yield what the app will do otherwise than its original, wherever it runs."""
+    active = {container.service for container in original.containers if container.is_active}
+    if original.is_active and (idle := sorted(project.services.keys() - active)):
+        yield f"these services do not run now, and will be started: {', '.join(idle)}"
+    if not original.is_active and not original.handover:
+        yield "it does not run now, so its answers cannot be compared"
+    for name, service in project.services.items():
+        if service.get("network_mode") == "bridge":
+            yield f"service {name} leaves Docker's default bridge for the app's own network"
+        for target, definition in configs_of(project, name):
+            if "file" not in definition:  # Docker does not report its content
+                yield f"NOT COMPARED: {target} of service {name}, which is written again from the files and .env"
+    if any(network["name"] == routes.NETWORK for network in project.model["networks"].values()):
+        yield f"it leaves the network {routes.NETWORK}, since the ingress has that name"
+    for container in original.containers:
+        if container.unsaved:
+            examples = ", ".join(container.unsaved)
+            yield f"NOT COPIED: what service {container.service} has written outside its mounts, such as {examples}"
+            yield "  that stays in its old container: see `rpiomega help import delete-the-originals`"
+
+
+def of_another_machine(original: Original, node: str) -> Iterator[str]:
+    """Yield a note on the mounts that belong to a machine's system, and are never copied."""
+    binds = {mount.path for mount in original.mounts if mount.path and not mount.volume}
+    if paths := sorted(path for path in binds if is_system_path(path) and path not in CLOCK_FILES):
+        yield f"it gets {node}'s own {', '.join(paths)}"
+
+
+def of_builds(original: Original, project: Project, built: Mapping[str, tuple[str, Image]]) -> Iterator[str]:
+    """
+    Yield why images that were built again are not those that run. Each build gives its own layers other digests.
+
+    :param built: {service: (the service whose `build` it is, the new image)}
+    """
+    images = {name: image for name, (_, image) in built.items()}
+    before = comparison.compare(original, project.model)
+    differences = [item for item in comparison.compare(original, project.model, images) if item not in before]
+    for container in original.containers:
+        if container.service not in built:
+            continue
+        builder, image = built[container.service]
+        own = own_layers(project.services[builder]["build"])
+        base = image.layers[: max(len(image.layers) - own, 0)]
+        if image.architecture == container.runs.architecture and container.runs.layers[: len(base)] != base:
+            differences.append(
+                Difference(container.service, "the layers of its base image", container.runs.layers, base)
+            )
+    for service, keys in _keys_by_service(differences).items():
+        yield f"service {service}: the new build differs from the image that runs in {keys}"
+
+
+def own_layers(build: Mapping[str, Any]) -> int:
+    """Return how many layers a `build` adds to its base image at most; 0 if its Dockerfile is not on this machine."""
+    dockerfile = Path(build["context"], build.get("dockerfile", "Dockerfile"))
+    text = build.get("dockerfile_inline", "")
+    if not text and dockerfile.is_file():
+        text = dockerfile.read_text(encoding="utf-8-sig", errors="replace")
+    stages = {"": 0}
+    stage = ""
+    for line in re.sub(r"\\[ \t]*\n", " ", text).lower().splitlines():
+        instruction, *words = [word for word in line.split() if not word.startswith("--")] or [""]
+        if instruction == "from" and words:
+            stage = words[2] if len(words) > 2 else ""
+            stages[stage] = stages.get(words[0], 0)
+        elif instruction in ("add", "copy", "run", "workdir"):
+            stages[stage] += 1
+    return stages.get(build.get("target", stage).lower(), 0)

@@ -1,0 +1,209 @@
+"""`rpiomega import`: brings the Compose projects of a Docker host into the cluster and the site folder."""
+
+from __future__ import annotations
+
+import contextlib
+import tempfile
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from pathlib import Path
+
+from omega.apps.migrate import originals, survey
+from omega.apps.model import naming, permissions
+from omega.apps.run import release
+from omega.plans import importing
+from omega.plans.deploy import Upload
+from omega.plans.importing import AGAIN, Newcomer
+from omega.system.errors import Failure
+from omega.system.service_data import within
+from rpiomega.apps import lock
+from rpiomega.apps.cluster import SshCluster
+from rpiomega.apps.deploy import listing
+from rpiomega.apps.deploy.app import AppDeployment
+from rpiomega.apps.project import sources
+from rpiomega.errors import BadInput, ChecksFailed, Refused, on_interrupt
+from rpiomega.migrate import table
+from rpiomega.migrate.candidate import Candidate, OldHost
+from rpiomega.migrate.destination import Destination
+from rpiomega.migrate.examine import Examination, Group, ImportRequest
+from rpiomega.remote.session import Session
+from rpiomega.remote.ssh import SshError
+
+GO_BACK = "`rpiomega help import what-happens-to-the-originals`"
+
+
+def import_projects(session: Session, request: ImportRequest) -> None:
+    """Show what the import of a host's projects would do, ask once, and import them. A dry run only shows it.
+
+    :raises BadInput: the host lacks a named project, or nobody can be asked
+    :raises ChecksFailed: a project was left on its host; the output says why
+    :raises SshError: a machine was lost; the same command goes on
+    """
+    session.require_swarm()
+    with _connected(session, request.host) as (cluster, host), tempfile.TemporaryDirectory() as scratch:
+        _require_projects(host, request.projects)
+        session.say(f"reading the projects on {host.name}")
+        examination = Examination(cluster, host, request, Path(scratch))
+        groups = examination.find_groups()
+        candidates = [candidate for group in groups for candidate in group]
+        session.say(*_describe_others(examination, candidates), *table.lines(host, candidates, cluster.site))
+        session.say(*examination.proxy_lines)
+
+        left = [candidate.name for candidate in candidates if candidate.problems]
+        possible = [group for group in groups if not any(candidate.problems for candidate in group)]
+        if possible and _confirm(session, host, request, possible):
+            left += _import_all(examination, possible)
+    if left:
+        session.warn(f"not imported: {', '.join(left)}")
+        raise ChecksFailed
+
+
+@contextlib.contextmanager
+def _connected(session: Session, destination: str) -> Iterator[tuple[SshCluster, OldHost]]:
+    """Yield the host of [USER@]HOST, and a cluster that also reaches it."""
+    user, _, name = destination.rpartition("@")
+    site = session.site
+    cluster = SshCluster(session)
+    known = [node.name for node in site.nodes.values() if name in (node.name, node.address)]
+    if not known:
+        with session.host(name, user) as connection:
+            cluster = SshCluster(session, {name: connection})
+            found = cluster.call(name, survey.read)
+            # A false NodeID gains a machine nothing: the import then reads that node instead.
+            node = cluster.placement.node_name(found.node_id)
+            if node not in site.nodes:
+                yield cluster, OldHost(name, found, is_node=False, address=connection.remote.reported_address())
+                return
+            known = [node]
+    yield cluster, OldHost(known[0], cluster.call(known[0], survey.read), is_node=True)
+
+
+def _require_projects(host: OldHost, names: Sequence[str]) -> None:
+    existing = [original.name for original in host.survey.projects]
+    if unknown := [name for name in names if name not in existing]:
+        hint = f"it has {', '.join(existing)}" if existing else "start it there with `docker compose up -d`"
+        raise BadInput(f"{host.name} has no containers of the Compose project {', '.join(unknown)}", hint)
+
+
+def _describe_others(examination: Examination, candidates: Sequence[Candidate]) -> Iterator[str]:
+    """Yield why the host's other projects are not in the table."""
+    host = examination.host
+    listed = [candidate.name for candidate in candidates]
+    if not host.survey.projects:
+        yield f"{host.name} has no containers of a Compose project"
+    for original in host.survey.projects:
+        if examination.is_imported(original) and original.is_active:
+            yield f"warning: {original.name} was imported, but its original runs again; stop one of the two"
+        elif examination.is_imported(original):
+            yield f"{original.name} was imported earlier"
+        elif not examination.request.projects and not original.is_active and original.name not in listed:
+            yield f"{original.name} does not run; to import it anyway, name it"
+
+
+def _confirm(session: Session, host: OldHost, request: ImportRequest, groups: Sequence[Group]) -> bool:
+    """Ask the one question, which also covers the permissions. As for `deploy`, --yes does not."""
+    candidates = [candidate for group in groups for candidate in group]
+    wanted = {name: effect for candidate in candidates for name, effect in candidate.permissions.items()}
+    missing = {name: effect for name, effect in wanted.items() if name not in request.allow}
+    if session.yes and not session.dry_run and missing and permissions.ALL not in request.allow:
+        hint = "if you trust the projects, add --allow all"
+        raise BadInput(f"the import {permissions.describe_missing(missing)}", hint)
+    session.say(
+        "",
+        f"Each project is copied while it runs, then stopped on {host.name}, and started in the cluster.",
+        "If it does not answer as before, its original is started again. No container, volume or file is deleted.",
+    )
+    return session.confirm()
+
+
+def _import_all(examination: Examination, groups: Sequence[Group]) -> list[str]:
+    """Import one group after the other, and return the projects that have failed. Raise SshError."""
+    session = examination.cluster.session
+    failed = []
+    for group in groups:
+        session.say("", f"importing {', '.join(candidate.name for candidate in group)}")
+        try:
+            with on_interrupt(f"The original of an app may be stopped: {AGAIN}."):
+                _import_group(examination, group)
+        except SshError as error:  # the next group would fail too
+            error.add_note(f"When that machine is back, {AGAIN}.")
+            raise
+        except Failure as error:
+            session.warn(f"error: {error}", *getattr(error, "__notes__", []))
+            failed += [candidate.name for candidate in group if not candidate.is_finished]
+    done = [candidate.name for group in groups for candidate in group if candidate.name not in failed]
+    if done:
+        host = examination.host.name
+        session.say("", f"imported: {', '.join(done)}; the originals stay on {host}, stopped (`rpiomega help import`)")
+    return failed
+
+
+def _import_group(examination: Examination, group: Group) -> None:
+    cluster = examination.cluster
+    session = cluster.session
+    timeout = examination.request.timeout
+    node = group[0].node
+    with contextlib.ExitStack() as stack:
+        names = sorted(candidate.name for candidate in group)
+        locks = {name: stack.enter_context(lock.hold(session, name, timeout)) for name in names}
+        deployments = {}
+        for candidate in group:
+            _write_files(session, candidate)
+            deployments[candidate.name] = examination.prepare(candidate, locks[candidate.name])
+
+        examination.require_same_containers(group)
+        destination = Destination(cluster, examination.host, node, group)
+        if problems := destination.problems():  # the groups before it have taken space
+            raise Refused("cannot_import", "; ".join(problems))
+        resumed = [candidate for candidate in group if candidate.is_resumed]
+        newcomers = [_newcomer(destination, item, deployments[item.name]) for item in group if not item.is_resumed]
+        for candidate in resumed:
+            cluster.call(node, release.start_received, candidate.name)
+        if newcomers:
+            cluster.execute(importing.plan_import(newcomers, examination.host.name, node, timeout))
+        for candidate in group:
+            _finish(examination, candidate, deployments[candidate.name])
+
+
+def _write_files(session: Session, candidate: Candidate) -> None:
+    assert candidate.files
+    folder = listing.site_folder(session)
+    sources.ignore_in_git(folder, candidate.files.for_git_to_ignore(candidate.override))
+    candidate.files.write(folder, candidate.override)
+    candidate.load(folder)
+
+
+def _newcomer(destination: Destination, candidate: Candidate, deployment: AppDeployment) -> Newcomer:
+    """Return what to copy. The project's files come from the original too, which has their owners."""
+    facts = deployment.facts
+    newcomer = destination.newcomer(candidate, facts.record.version)
+    folder = naming.folder_of(candidate.name)
+    real_folder = newcomer.trees[0].path
+    copied = [folder + transfer.place.removeprefix(real_folder) for transfer in newcomer.transfers]
+    rest = {path: source for path, source in facts.sources.items() if not any(within(path, item) for item in copied)}
+    if rest and facts.upload:
+        newcomer.upload = Upload(candidate.name, candidate.node, rest, facts.upload)
+    deployment.facts = replace(facts, sources={}, removed=None)
+    return newcomer
+
+
+def _finish(examination: Examination, candidate: Candidate, deployment: AppDeployment) -> None:
+    """Give a running app its record, supervisor and names. It has accepted writes, so a failure undoes nothing."""
+    cluster = examination.cluster
+    session = cluster.session
+    node = candidate.node
+    handover = candidate.original.handover
+    assert candidate.project
+    try:
+        deployment.run_imported()  # first, because `rm` needs the record
+        if candidate.is_resumed and handover and not deployment.previous:
+            version = deployment.facts.record.version
+            importing.require_same_answers(cluster, node, version, handover.answers, examination.request.timeout)
+        listing.remember(session, candidate.project)
+        cluster.call(examination.host.name, originals.set_phase, [candidate.name], originals.FINISHED)
+    except Failure as error:
+        error.add_note(f"{node} has the newest data of {candidate.name}, and its original stays stopped: {AGAIN}")
+        if error.kind == "other_answers":
+            error.add_note(f"that accepts its answers; to go back instead: rpiomega rm {candidate.name} ({GO_BACK})")
+        raise
+    candidate.is_finished = True

@@ -1,1 +1,0 @@
-"""Gathers the facts for `rpiomega doctor` on a board. The workstation evaluates them."""

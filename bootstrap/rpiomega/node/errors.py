@@ -1,8 +1,0 @@
-"""The errors that end a step on a board."""
-
-from omega.core.errors import Cancelled as Cancelled
-from omega.core.errors import Failure
-
-
-class StepError(Failure):
-    """A step cannot continue: `message` says what is wrong, `hint` what to do next. Each is one line."""

@@ -1,1 +1,0 @@
-"""The steps, and the listed functions that only the agent runs: one module for each topic."""

@@ -1,0 +1,1 @@
+"""Formats and prints results and findings."""

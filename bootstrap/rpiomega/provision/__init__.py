@@ -1,1 +1,0 @@
-"""Turns a blank board into a Salt minion."""

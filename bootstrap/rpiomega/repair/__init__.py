@@ -1,0 +1,1 @@
+"""Maintains and repairs a cluster: rebuild, replace, remove, upgrade, reset."""

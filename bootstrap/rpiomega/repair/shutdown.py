@@ -1,0 +1,177 @@
+"""Powers off all nodes at nearly the same time, or some nodes if the others keep their quorums.
+
+The swarm reschedules a node's tasks about 15 s after its last heartbeat. So all nodes get the command at once, and
+after the next boot the services are on the same nodes.
+"""
+
+from __future__ import annotations
+
+import contextlib
+
+from omega.apps.run.replicas import Replicas
+from omega.health.facts.cluster import ClusterStatus, read_cluster_status
+from omega.health.monitoring.alerts import silence_alerts
+from omega.system import power
+from omega.system.polling import NotYet, TimedOut, until
+from rpiomega.apps import replication
+from rpiomega.errors import ChecksFailed, NodeError, Refused
+from rpiomega.health.status.view import ClusterView, Quorum, compose
+from rpiomega.output.report import count
+from rpiomega.remote.bulk import Row
+from rpiomega.remote.node import Node
+from rpiomega.remote.session import Session
+from rpiomega.remote.ssh import Remote, SshError
+
+UNDETECTABLE = "cannot detect through the SSH ProxyCommand whether the node is off"
+POWEROFF_TIMEOUT = 300.0  # seconds for a board to power off; systemd alone gives each unit 90 to stop
+
+
+def shutdown(session: Session, names: list[str] | None, force: bool) -> None:
+    """Power nodes off after a confirmation, and wait until they are off.
+
+    :param names: None: the whole cluster
+    :param force: also if the remaining nodes lose a quorum, or a replicated app cannot move
+    :raises Refused: ``quorum``
+    :raises NodesFailed, ChecksFailed: a node is not known to be off
+    """
+    session.require_confirmable()
+    remotes: dict[str, Remote] = {}
+    facts: dict[str, ClusterStatus] = {}
+
+    def query(row: Row) -> None:
+        node = session.node(row.name, row)
+        remotes[row.name] = node.remote
+        facts[row.name] = node.query(read_cluster_status)
+
+    session.warn(f"querying {count(len(session.site.nodes), 'node')}...")
+    errors = session.run(session.site.nodes, query, quiet=True, all_at_once=True).errors
+    if names and not force and (cause := quorum_problem(compose(session.site, facts, errors), names)):
+        hint = (
+            "bring the other nodes back (`rpiomega status`), or add --force; `rpiomega shutdown` powers off all nodes"
+        )
+        raise Refused("quorum", f"{', '.join(names)}: not switched off: {cause}", hint)
+    targets = names or list(session.site.home_nodes)
+    session.say(f"to be powered off: {', '.join(targets)}")
+    for line in describe_impact(facts, targets, everything=names is None):
+        session.say(f"  {line}")
+    for name in targets:
+        if name in errors:
+            session.warn(f"{name}: status unknown: {errors[name].message}")
+    if moving := _replicated_apps_on(names or [], facts):
+        session.say(f"  these replicated apps move to another manager first: {', '.join(moving)}")
+    unreachable = [name for name in targets if name not in remotes]
+    reachable = [name for name in targets if name in remotes]
+    if not reachable:
+        raise ChecksFailed
+    if not session.confirm():
+        return
+    if moving:
+        _move_replicated_apps(session, targets, force)
+    _silence_alerts(session, remotes, reachable)
+    bulk = session.run(reachable, lambda row: power_off(row, remotes[row.name]), all_at_once=True)
+    summary = f"{count(len(reachable) - len(bulk.errors), 'node')} off"
+    session.say(f"{summary}; not known to be off: {', '.join(unreachable)}" if unreachable else summary)
+    bulk.check()
+    if unreachable:
+        raise ChecksFailed
+
+
+def _replicated_apps_on(names: list[str], facts: dict[str, ClusterStatus]) -> list[str]:
+    """Return the replicated apps that run on these nodes."""
+    replicas = Replicas({name: status.pool for name, status in facts.items() if status.pool})
+    return [app for app in replicas.leaving(names) if replicas.apps[app].leased]
+
+
+def _move_replicated_apps(session: Session, names: list[str], force: bool) -> None:
+    """Move the replicated apps off these nodes. With `force`, a failure is only a warning."""
+    try:
+        # This queries the pools again: an app may have failed over while the confirmation was pending.
+        replication.evacuate(session, names)
+    except NodeError as error:
+        if not force:
+            error.add_note("no node was switched off; to leave the app where it is, add --force")
+            raise
+        session.warn(f"warning: {error.message}")
+
+
+def _silence_alerts(session: Session, remotes: dict[str, Remote], names: list[str]) -> None:
+    """Silence the alerts about nodes until they are back, or warn.
+
+    The monitoring node starts no alerts for some minutes after its boot, so only its deputy needs a silence then.
+    """
+    site = session.site
+    monitor = site.monitoring_deputy if site.monitoring_node in names else site.monitoring_node
+    if not monitor:
+        return
+    if monitor in remotes:
+        with contextlib.suppress(NodeError):
+            Node(remotes[monitor]).invoke(silence_alerts, names)
+            return
+    session.warn(f"warning: cannot silence the alerts on {monitor}")
+
+
+def quorum_problem(view: ClusterView, names: list[str]) -> str:
+    """Describe the quorum that would be lost without the nodes `names`; "" if both quorums hold."""
+    voters = [node.name for node in view.swarm_nodes if node.manager and node.reachable]
+    servers = [name for name, member in view.members.items() if member.server and member.state == "alive"]
+    for system, quorum, members in (("the swarm", view.swarm, voters), ("Consul", view.consul, servers)):
+        if problem := _quorum_loss(quorum, len(set(members) & set(names))):
+            return f"{system} {problem}"
+    return ""
+
+
+def _quorum_loss(quorum: Quorum, leaving: int) -> str:
+    if not leaving or quorum.failure_tolerance >= leaving:
+        return ""
+    if not quorum.is_met:
+        return "already has no quorum"
+    left = quorum.up - leaving
+    return f"would lose its quorum: {left} of {quorum.total} voters would remain, and {quorum.needed} are needed"
+
+
+def describe_impact(facts: dict[str, ClusterStatus], names: list[str], everything: bool) -> list[str]:
+    """Return the lines that tell the user which containers and services will stop."""
+    services = sorted({name for status in facts.values() for name in status.deployed})
+    lines = [f"{name}: {count(facts[name].swarm.running, 'container')}" for name in names if name in facts]
+    if everything and services:
+        lines.append(f"services: {', '.join(services)}")
+    if not everything:
+        lines.append("the swarm restarts their services elsewhere, except those that data or constraints pin to them")
+    return lines
+
+
+def power_off(row: Row, remote: Remote) -> None:
+    """Power a node off, and wait until it is off. Raise NodeError if it refuses or stays on."""
+    row.start("power off")
+    done = remote.run(remote.as_root(power.POWEROFF))
+    if done.returncode:
+        last = done.stderr.decode(errors="replace").strip() or "no reason given"
+        raise NodeError(f"cannot power off: {last}", "run `sudo systemctl poweroff` on the board")
+    row.start("waiting for power-off")
+    _wait_until_off(remote)
+
+
+def _wait_until_off(remote: Remote) -> None:
+    """Wait until a board is unreachable. Raise NodeError after POWEROFF_TIMEOUT seconds.
+
+    A refused connection proves nothing: sshd is among the first services to stop, long before Docker.
+    """
+
+    def is_off() -> bool:
+        remote.end_master()
+        try:
+            remote.ask("true", remote.at, 3)
+        except SshError as error:
+            if error.kind in ("unreachable", "timeout"):
+                return True
+            if error.kind == "silent":  # Docker may still be stopping containers
+                raise NotYet(UNDETECTABLE) from None
+        raise NotYet("the node responds")
+
+    def timed_out(timeout: TimedOut) -> NodeError:
+        if timeout.seen == UNDETECTABLE:
+            return NodeError(UNDETECTABLE, "check the board: a Pi's green LED stays dark when it is off")
+        hint = "leave its power on; its console shows what the shutdown is waiting for"
+        return NodeError(f"the node is still on after {POWEROFF_TIMEOUT:.0f} s", hint)
+
+    until(is_off, POWEROFF_TIMEOUT, pause=2.0, failure=timed_out, sleep=remote.pool.rest, extend=False)

@@ -1,0 +1,1 @@
+"""Turns blank boards into nodes, and applies the site file to them."""

@@ -1,0 +1,184 @@
+"""Removal of a dead node from Consul and from the master's secrets, on three real servers."""
+
+import inspect
+import uuid
+
+import failing_engine
+import pytest
+import tiny_image
+from consul_server import ConsulCluster, wait_voters
+
+from omega.board.docker import engine as docker_engine
+from omega.cluster.consul import acl, policies, servers
+from omega.cluster.consul import client as consul_client
+from omega.cluster.consul.client import ConsulError
+from omega.master import removal
+from omega.system.polling import until
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with ConsulCluster(3, acl=True) as cluster:
+        client = cluster.leader().client()
+        wait_voters(client)
+        for server in cluster.servers:
+            acl.ensure_policy(client, policies.policy_name(server.name), 'node_prefix "" { policy = "read" }')
+            description = f"rpiomega node {server.name}"
+            names = [policies.policy_name(server.name)]
+            acl.ensure_token(client, str(uuid.uuid4()), str(uuid.uuid4()), description, names)
+        yield cluster
+
+
+def test_f30_a_dead_server_is_removed_unless_the_quorum_needs_it(cluster, tmp_path):
+    dead, living = cluster.followers()[0], cluster.leader()
+    other = next(server for server in cluster.followers() if server is not dead)
+    client = living.client()
+    for name in (dead.name, other.name):
+        (tmp_path / "consul/nodes" / name).mkdir(parents=True)
+        (tmp_path / "consul/nodes" / name / "token").write_text("secret")
+    with pytest.raises(ConsulError) as alive:
+        removal.forget(client, dead.name, tmp_path)
+    assert alive.value.kind == "conflict"
+    dead.kill()
+    until(lambda: removal.member_state(client, dead.name) == "failed", 60, f"{dead.name} to be seen as failed")
+    until(lambda: not servers.find(servers.read(client), dead.name).healthy, 60, f"{dead.name} to be unhealthy")
+
+    assert removal.gather_facts(client, {}, other.name, tmp_path)["refused"]
+    seen = removal.gather_facts(client, {}, dead.name, tmp_path)
+    assert seen.pop("address").startswith("127.")
+    assert seen == {
+        "consul": "failed",
+        "refused": "",
+        "token": True,
+        "policy": True,
+        "secrets": True,
+        "endpoint": "",
+    }
+    assert removal.forget(client, dead.name, tmp_path)
+    assert sorted(server.name for server in servers.read(client)) == sorted([living.name, other.name])
+    assert sorted(path.name for path in (tmp_path / "consul/nodes").iterdir()) == [other.name]
+    assert removal.tokens(client, other.name)
+    until(lambda: removal.member_state(client, dead.name) == "absent", 60, f"{dead.name} to be forgotten")
+    assert removal.forget(client, dead.name, tmp_path) == []
+    assert not any(removal.gather_facts(client, {}, dead.name, tmp_path)[key] for key in ("token", "policy", "secrets"))
+
+
+@pytest.mark.parametrize("name", ["", "pi4/", "..", ".", "a/../b", "pi4\n", None])
+def test_only_a_node_name_selects_secrets(cluster, tmp_path, name):
+    kept = [tmp_path / "consul" / path for path in ("ca-key.pem", "nodes/pi4/token", "nodes/pi5/token")]
+    for path in kept:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text("secret")
+    for call in (lambda: removal.forget(cluster.leader().client(), name, tmp_path),
+                 lambda: removal.gather_facts(cluster.leader().client(), {}, name, tmp_path)):  # fmt: skip
+        with pytest.raises(ConsulError) as caught:
+            call()
+        assert caught.value.kind == "bad_request"
+    assert all(path.exists() for path in kept)
+
+
+def peer(name, good=True):
+    return servers.Server(name, "", True, False, good, 0)
+
+
+def test_f30_server_removal_needs_a_majority_before_and_after():
+    two, three = [peer("a"), peer("b")], [peer("a"), peer("b"), peer("c")]
+    assert removal.quorum_problem(two, "b") == removal.quorum_problem(three, "c") == ""
+    assert removal.quorum_problem(three, "no server") == ""
+    assert removal.quorum_problem([peer("a"), peer("b", False)], "b")  # nobody could write it down
+    assert removal.quorum_problem([peer("a")], "a")
+
+
+def test_a_node_without_secrets_in_its_pillar_uses_its_agents_token(tmp_path):
+    config = tmp_path / "consul.json"
+    config.write_text('{"acl": {"tokens": {"agent": "of the agent"}}}')
+    given = {"rpiomega_secrets": {"consul": {"token": "of the pillar"}}}
+    assert removal.own_token(given, config) == "of the pillar"
+    assert removal.own_token({}, config) == "of the agent"
+    assert removal.own_token({}, tmp_path / "none") is None
+    with pytest.raises(ConsulError, match="only the site's master has the management token"):
+        removal.clients({}, given, management=True)
+
+
+@pytest.fixture
+def agent():
+    """A container that takes the agent's place, on this machine's engine."""
+    engine = docker_engine.connect()
+    name = f"rpiomega-test-{uuid.uuid4().hex[:8]}"
+    policy = {"Name": "always"}
+    with tiny_image.on_host(engine) as image:
+        agent = engine.containers.run(
+            image, name=name, entrypoint=["sleep"], command=["60"], detach=True, restart_policy=policy
+        )
+        yield agent
+        agent.remove(force=True)
+
+
+def test_an_agent_that_could_not_leave_is_still_started_after_a_reboot(agent):
+    nobody = consul_client.connect("http://127.0.0.1:9")
+    with pytest.raises(ConsulError) as caught:
+        removal.leave_consul(nobody, agent.name)
+    assert caught.value.kind == "unreachable"
+    agent.reload()
+    assert agent.attrs["HostConfig"]["RestartPolicy"]["Name"] == "always"
+
+
+@pytest.mark.parametrize("found", [True, False])
+def test_an_engine_that_fails_while_a_node_leaves_is_one_line(found):
+    running = {"Id": "0123456789ab", "State": {"Status": "running"}}
+    known = {"/containers/rpiomega-consul/json": running, "/containers/0123456789ab/json": running} if found else {}
+    with failing_engine.serve(known=known) as url, pytest.raises(docker_engine.EngineError) as caught:
+        removal.leave_consul(consul_client.connect("http://127.0.0.1:9"), "rpiomega-consul", url)
+    assert "no space left on device" in str(caught.value)
+    assert "container rpiomega-consul" in str(caught.value)
+
+
+def test_a_removed_node_waits_for_no_clock_sync_nor_does_one_without_a_timeout(tmp_path):
+    ours = [tmp_path / "docker.service.d/rpiomega-clock.conf", tmp_path / "chrony-wait.service.d/rpiomega.conf"]
+    owners = tmp_path / "docker.service.d/override.conf"
+    for path in [*ours, owners]:
+        path.parent.mkdir(exist_ok=True)
+        path.write_text("[Unit]\n")
+    assert removal.leave_clock(str(tmp_path)) == ([str(path) for path in ours], ["chrony-wait"])
+    assert [path for path in tmp_path.rglob("*") if path.is_file()] == [owners]
+    assert removal.leave_clock(str(tmp_path)) == ([], [])
+
+
+def test_a_removed_node_stops_backups_and_keeps_no_key(tmp_path):
+    units, folder = tmp_path / "units", tmp_path / "etc"
+    ours = [units / f"rpiomega-backup{part}" for part in (".timer", ".service", "-drill.timer", "-drill.service")]
+    edited = units / "rpiomega-backup.timer.d/override.conf"
+    secrets = [folder / name for name in ("password", "aws", "maintenance/nodes/pi4/password")]
+    owners = [units / "backup-of-mine.timer", folder / "notes"]
+    for path in [*ours, *secrets, *owners, edited]:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text("x")
+    timers, services = ([f"rpiomega-backup-drill.{kind}", f"rpiomega-backup.{kind}"] for kind in ("timer", "service"))
+    assert removal.backup_units(str(units)) == [*timers, *services]
+    removed = removal.leave_backup(str(units), str(folder))
+    assert sorted(path for path in removed if path != str(folder)) == sorted(map(str, [*ours, edited.parent, *secrets]))
+    assert sorted(path for path in tmp_path.rglob("*") if path.is_file()) == sorted(owners)
+    removal.leave_backup(str(units), str(folder))
+    (folder / "notes").unlink()
+    removal.leave_backup(str(units), str(folder))
+    assert removal.leave_backup(str(units), str(folder)) == []
+
+
+def test_every_function_of_the_module_is_documented(load_modules):
+    modules = load_modules()
+    for name in ("removal", "forget", "leave_consul"):
+        function = modules[f"rpiomega.{name}"]
+        own = [f":param {parameter}:" for parameter in inspect.signature(function).parameters]
+        wanted = (*own, ":return:", ":raises CommandExecutionError:", "CLI Example:")
+        assert [text for text in wanted if text not in function.__doc__] == [], name
+
+
+@pytest.mark.parametrize("function", ["swarm.removal", "swarm.drop"])
+def test_a_node_with_a_numeric_name_is_found(load_modules, monkeypatch, function):
+    """Salt's command line converts the name to a number."""
+    asked = []
+    monkeypatch.setattr(
+        f"omega.cluster.swarm.removal.{'inspect' if 'removal' in function else 'drop'}", lambda *a: asked.append(a)
+    )
+    load_modules()[function](3)
+    assert asked[0][2] == "3"
