@@ -18,7 +18,7 @@ from omega.master.upgrade import journal as upgrade_journal
 from omega.master.upgrade import minions, overlay, plan, ports, save, system, traefik
 from omega.master.upgrade import run as upgrade_run
 from omega.master.upgrade.errors import RETRY, UpgradeError
-from omega.system import execution, job, power
+from omega.system import execution, job, systemctl
 from omega.system import pillar as salt_pillar
 
 log = logging.getLogger(__name__)
@@ -309,7 +309,7 @@ def reboot():
 
         salt rpiomega-2 upgrade.reboot
     """
-    result = __salt__["cmd.run_all"](power.REBOOT.split(), python_shell=False)
+    result = __salt__["cmd.run_all"](systemctl.REBOOT.split(), python_shell=False)
     if result["retcode"]:
         raise CommandExecutionError(f"cannot schedule the reboot: {result['stderr'] or result['stdout']}")
     return True

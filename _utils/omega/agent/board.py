@@ -11,8 +11,8 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from omega.agent.errors import Cancelled, StepError
-from omega.agent.shell import Shell, parse_values
-from omega.system import dropin, job
+from omega.agent.shell import Shell
+from omega.system import dropin, job, process, systemctl
 from omega.system.files import free_bytes
 from omega.system.polling import TimedOut, until, with_status
 
@@ -49,7 +49,14 @@ class Board:
         self.acknowledged = threading.Event()  # set when the workstation has handled the event `result` or `barrier`
         self.shell = Shell(self.log, self.cancelled)
         self.shared: dict[str, Any] = {}  # state shared by the steps of a job
-        self.caller = job.Caller(lambda event: self.tell(**event), self._sleep, job.waiting, self.cancelled.is_set)
+        self.caller = job.Caller(
+            report=lambda event: self.tell(**event),
+            sleep=self._sleep,
+            show_log=job.waiting,
+            is_gone=self.cancelled.is_set,
+            log=self.log,
+            environment=process.ENVIRONMENT,
+        )
 
     def _sleep(self, seconds: float) -> None:
         if self.cancelled.wait(seconds):
@@ -82,15 +89,10 @@ class Board:
         return self.live and shutil.which(command, path="/usr/sbin:/usr/bin:/sbin:/bin:/usr/local/bin") is not None
 
     def units(self, names: Sequence[str], properties: Sequence[str]) -> dict[str, dict[str, str]]:
-        """Return {unit: {property: value}} from one `systemctl show`, with times in UTC; without systemd no values."""
-        output = ""
-        if self.has("systemctl"):
-            # Times are printed in the caller's time zone, and --timestamp=unix needs systemd 251.
-            argv = ["systemctl", "show", "-p", ",".join(properties), *names]
-            output = self.shell.run(argv, env={"TZ": "UTC"}).output
-        # An empty line separates the units, which are in the order of the arguments.
-        blocks = dict(zip(names, output.split("\n\n")))
-        return {name: parse_values(blocks.get(name, "")) for name in names}
+        """Return `systemctl.properties`; without systemd, no values."""
+        if self.live and systemctl.is_booted():
+            return systemctl.properties(names, properties)
+        return {name: {} for name in names}
 
     def ask(self, argv: list[str], env: dict[str, str]) -> tuple[int, str]:
         """Run a read-only command; return its exit code and output, as `omega.system.dropin` expects."""

@@ -3,6 +3,4 @@
 from omega.system.errors import Cancelled as Cancelled
 from omega.system.errors import Failure
 
-
-class StepError(Failure):
-    """A step cannot continue: `message` says what is wrong, `hint` what to do next. Each is one line."""
+StepError = Failure

@@ -11,13 +11,8 @@ from dataclasses import dataclass
 from typing import Any
 
 from omega.agent.errors import Cancelled, StepError
+from omega.system.process import ENVIRONMENT as ENVIRONMENT
 from omega.system.timer import Timer
-
-ENVIRONMENT = {
-    "PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
-    "LC_ALL": "C.UTF-8",
-    "HOME": "/root",
-}
 
 
 @dataclass

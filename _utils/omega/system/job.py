@@ -13,14 +13,14 @@ import json
 import logging
 import os
 import time
-from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, replace
 from typing import Any
 
 FOLDER_VARIABLE = "RPIOMEGA_JOB"
 Event = dict[str, Any]
 
-log = logging.getLogger(__name__)
+logger = logging.getLogger(__name__)
 
 
 def text_of(event: Event) -> str:
@@ -31,7 +31,7 @@ def text_of(event: Event) -> str:
 def _store(event: Event) -> None:
     folder = os.environ.get(FOLDER_VARIABLE)
     if not folder:
-        log.info("%s", text_of(event))
+        logger.info("%s", text_of(event))
         return
     # A full /run must not fail the function.
     with contextlib.suppress(OSError), open(os.path.join(folder, "events"), "a", encoding="utf-8") as file:
@@ -59,12 +59,16 @@ class Caller:
     :param sleep: waits for some seconds; raises Cancelled if the caller has disconnected
     :param show_log: shows it a line of an app's log. Salt gets none, because its job cache would keep the secrets
     :param is_gone: answers `disconnected`
+    :param log: receives the lines of `log`; only the workstation keeps them
+    :param environment: the variables of the programs that run for it, instead of those of this process
     """
 
     report: Callable[[Event], object] = _store
     sleep: Callable[[float], object] = time.sleep
     show_log: Callable[[str], object] | None = None
     is_gone: Callable[[], bool] = _has_left_job
+    log: Callable[[str], object] | None = None
+    environment: Mapping[str, str] | None = None
 
 
 _caller: contextvars.ContextVar[Caller] = contextvars.ContextVar("caller")
@@ -102,6 +106,17 @@ def note(text: str) -> None:
     _current().report({"event": "note", "text": text})
 
 
+def log(line: str) -> None:
+    """Write a line to this node's log on the workstation."""
+    if write := _current().log:
+        write(line)
+
+
+def unlogged() -> contextlib.AbstractContextManager[None]:
+    """Discard the lines of `log` within this block, because they may have secrets."""
+    return called_by(replace(_current(), log=None))
+
+
 def show_log(line: str) -> None:
     """Show a line of an app's log to the caller, if it may see one."""
     if show := _current().show_log:
@@ -111,6 +126,11 @@ def show_log(line: str) -> None:
 def sleep(seconds: float) -> None:
     """Wait. In a listed function or a step, raise Cancelled if the caller has disconnected."""
     _current().sleep(seconds)
+
+
+def environment() -> dict[str, str]:
+    """Return the variables for a program whose output is parsed."""
+    return {**(_current().environment or os.environ), "LC_ALL": "C.UTF-8"}
 
 
 def disconnected() -> bool:

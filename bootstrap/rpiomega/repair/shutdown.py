@@ -11,7 +11,7 @@ import contextlib
 from omega.apps.run.replicas import Replicas
 from omega.health.facts.cluster import ClusterStatus, read_cluster_status
 from omega.health.monitoring.alerts import silence_alerts
-from omega.system import power
+from omega.system import systemctl
 from omega.system.polling import NotYet, TimedOut, until
 from rpiomega.apps import replication
 from rpiomega.errors import ChecksFailed, NodeError, Refused
@@ -143,7 +143,7 @@ def describe_impact(facts: dict[str, ClusterStatus], names: list[str], everythin
 def power_off(row: Row, remote: Remote) -> None:
     """Power a node off, and wait until it is off. Raise NodeError if it refuses or stays on."""
     row.start("power off")
-    done = remote.run(remote.as_root(power.POWEROFF))
+    done = remote.run(remote.as_root(systemctl.POWEROFF))
     if done.returncode:
         last = done.stderr.decode(errors="replace").strip() or "no reason given"
         raise NodeError(f"cannot power off: {last}", "run `sudo systemctl poweroff` on the board")

@@ -6,7 +6,7 @@ import time
 
 from omega.agent.call import Call
 from omega.board.network.static_address import read_network_status
-from omega.system import power
+from omega.system import systemctl
 from omega.system.polling import NotYet, until
 from omega.system.process import last_line
 from rpiomega.errors import NodeError
@@ -27,7 +27,7 @@ def reboot(remote: Remote, node: SiteNode, managed: bool = True, timeout: float 
     Raise NodeError if it does not come back, has a different name, or lacks its static address (only if `managed`).
     """
     before = identity(remote)
-    done = remote.run(remote.as_root(power.REBOOT))
+    done = remote.run(remote.as_root(systemctl.REBOOT))
     if done.returncode:
         cause = f"cannot reboot {node.name}: {last_line(done.stderr)}"
         raise NodeError(cause, "run `sudo systemctl reboot` on the board", "reboot")
