@@ -5,7 +5,7 @@ import os
 import ssl
 import urllib.request
 
-from omega.system import apt, apt_rules, apt_sources, mask, openpgp
+from omega.system import apt, apt_sources, mask, openpgp
 from omega.system import files as core_files
 
 KEYRINGS = apt_sources.KEYRINGS
@@ -116,7 +116,7 @@ def origin_available(name, patterns):
     output = _refresh()
     if available():
         return ret
-    hint = apt_rules.summary(output) if output else f"add the suite {codename}-security to /etc/apt/sources.list.d"
+    hint = apt.summary(output) if output else f"add the suite {codename}-security to /etc/apt/sources.list.d"
     return {**ret, "result": False, "comment": f"{__opts__['id']}: apt has no source of {name}: {hint}"}
 
 
@@ -157,7 +157,7 @@ def _source_error(output, uri):
     # An unreadable source list breaks every apt call, so it counts even if the faulty entry is not ours.
     if not lines and "list of sources could not be read" not in output:
         return ""
-    return apt_rules.summary("\n".join(lines) or output)
+    return apt.summary("\n".join(lines) or output)
 
 
 def _mentions(line, uri):
@@ -168,7 +168,7 @@ def _mentions(line, uri):
 
 
 def _other_sources_note(output):
-    return f", but apt rejects another source: {apt_rules.summary(output)}" if output else ""
+    return f", but apt rejects another source: {apt.summary(output)}" if output else ""
 
 
 def _pinned_key(text, fingerprint):

@@ -10,14 +10,14 @@ import contextlib
 import json
 import os
 
-from omega.board.docker import config, data
 from omega.board.docker import engine as docker_engine
 from omega.board.docker import packages as docker_packages
 from omega.board.docker import settings as docker_settings
 from omega.board.docker.service import DockerUnit
 from omega.cluster import unmanaged
 from omega.cluster.consul import client, engine_lock
-from omega.system import apt, apt_rules, files, layout
+from omega.system import apt, files, layout
+from omega.system.errors import Failure
 
 HELD = layout.DOCKER_HELD
 STARTUP_TIMEOUT = 120
@@ -136,7 +136,7 @@ def configured(
             return {**ret, "result": None, "changes": change.changes, "comment": comment}
         if not change.check(swarm):
             return ret
-    except (config.ConfigError, data.DataError) as error:
+    except Failure as error:
         return {**ret, "result": False, "comment": str(error)}
     ret["changes"] = change.changes
     if __opts__["test"]:
@@ -185,7 +185,7 @@ def _refresh():
         output = apt.update()
     except apt.AptError as error:
         return f"the package lists cannot be fetched: {error}"
-    return f"the package lists cannot be fetched: {apt_rules.summary(output)}" if output else None
+    return f"the package lists cannot be fetched: {apt.summary(output)}" if output else None
 
 
 def _install(plan):

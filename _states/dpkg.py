@@ -2,7 +2,7 @@
 
 import os
 
-from omega.system import apt, apt_rules, files
+from omega.system import apt, files
 
 
 def __virtual__():
@@ -23,9 +23,9 @@ def configured(name):
           dpkg.configured: []
     """
     ret = {"name": name, "result": True, "changes": {}, "comment": "dpkg was not interrupted"}
-    if not apt_rules.interrupted():
+    if not apt.interrupted():
         return ret
-    if __opts__["test"] and apt_rules.in_use():
+    if __opts__["test"] and apt.in_use():
         return {**ret, "comment": "another dpkg is running (`pgrep -a dpkg`, `pgrep -a apt`): would wait for it"}
     changes = {"dpkg": {"old": "interrupted", "new": "configured"}}
     if __opts__["test"]:

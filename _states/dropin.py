@@ -2,9 +2,8 @@
 
 import os
 
-from omega.system import dropin, process
-
-TIMEOUT = 60
+from omega.system import dropin
+from omega.system.errors import Failure
 
 
 def in_force(name):
@@ -26,18 +25,11 @@ def in_force(name):
     if not os.path.exists(name):
         return {**ret, "comment": f"{name} does not exist: nothing to check"}
     try:
-        overrides = dropin.overrides(name, _run)
-    except (OSError, ValueError) as error:
+        overrides = dropin.overrides(name)
+    except (OSError, Failure) as error:
         comment = f"{__opts__['id']}: the settings of {name} cannot be read back: {error}"
         return {**ret, "result": False, "comment": comment}
     if overrides:
         comment = f"{__opts__['id']}: {overrides[0].message(name)}: {overrides[0].hint(name)}, then apply again"
         return {**ret, "result": False, "comment": comment}
     return ret
-
-
-def _run(argv, env):
-    result = process.run(argv, TIMEOUT, env={**os.environ, "LC_ALL": "C.UTF-8", **env})
-    if result.aborted:
-        raise OSError(result.error)
-    return result.returncode, result.stdout if result.returncode == 0 else f"{result.stdout}\n{result.stderr}"

@@ -12,7 +12,7 @@ import salt.config
 
 from omega.board.formula import checks, finish, render, served
 from omega.board.formula.releases import Releases, tip
-from omega.system import git, process
+from omega.system import git, process, systemctl
 
 
 def followed(
@@ -107,6 +107,6 @@ def _schedule_finish(service, master_config, commit):
     """
     unit = f"--unit=rpiomega-formula-{commit[:12]}"
     script = [sys.executable, "-I", finish.__file__, master_config, service]
-    if process.run(["systemd-run", "--quiet", "--collect", unit, *script], 60).returncode:
+    if process.run(systemctl.transient(script, unit), 60).returncode:
         return f"old modules are still loaded: restart {service}, then run `salt '*' state.apply rpiomega.modules`"
     return f"once no job is running, minions sync their modules and {service} restarts"

@@ -212,7 +212,7 @@ LONG_FILES = {
     ],
     "lab/test_interrupted_setup.py": [
         "_utils/omega/board/salt/preinstall.py",
-        "_utils/omega/board/apt.py",
+        "_utils/omega/board/apt_repository.py",
         "salt/packages/dpkg.sls",
     ],
     "lab/test_own_proxy_lab.py": [

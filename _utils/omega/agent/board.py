@@ -10,22 +10,10 @@ import threading
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from omega.agent.errors import Cancelled, StepError
 from omega.agent.shell import Shell
-from omega.system import dropin, job, process, systemctl
-from omega.system.files import free_bytes
+from omega.system import apt, dropin, files, job, process, systemctl
+from omega.system.errors import Cancelled, Failure
 from omega.system.polling import TimedOut, until, with_status
-
-
-def read_file(path: str) -> str | None:
-    """Return the text of a file, None if there is none. Bytes that are not UTF-8 survive a round trip."""
-    try:
-        with open(path, encoding="utf-8", errors="surrogateescape", newline="") as handle:
-            return handle.read()
-    except (FileNotFoundError, NotADirectoryError):
-        return None
-    except OSError as error:
-        raise StepError(f"{path} cannot be read: {error.strerror}", "check the file and the card") from None
 
 
 class Board:
@@ -72,8 +60,13 @@ class Board:
         return absolute if self.live else os.path.join(self.root, absolute.lstrip("/"))
 
     def read(self, absolute: str) -> str | None:
-        """Return a file's text or None."""
-        return read_file(self.path(absolute))
+        """Return `files.read` of a file; raise Failure instead of OSError."""
+        try:
+            return files.read(self.path(absolute))
+        except NotADirectoryError:
+            return None
+        except OSError as error:
+            raise Failure(f"{absolute} cannot be read: {error.strerror}", "check the file and the card") from None
 
     def exists(self, absolute: str) -> bool:
         """Return whether the path exists; a dangling symbolic link counts."""
@@ -94,35 +87,32 @@ class Board:
             return systemctl.properties(names, properties)
         return {name: {} for name in names}
 
-    def ask(self, argv: list[str], env: dict[str, str]) -> tuple[int, str]:
-        """Run a read-only command; return its exit code and output, as `omega.system.dropin` expects."""
-        result = self.shell.run(argv, env=env)
-        return result.code, result.output
-
     def check_drop_in(self, path: str, hint: str = "") -> None:
-        """Raise StepError if another file overrides a setting of our drop-in `path`.
+        """Raise Failure if another file overrides a setting of our drop-in `path`.
 
         `hint` is an alternative remedy that is appended to the error's hint.
         """
         try:
-            overrides = dropin.overrides(path, self.ask, self.root)
-        except ValueError as error:
-            raise StepError(f"the settings of {path} cannot be read back: {error}", "see this node's log") from None
+            overrides = dropin.overrides(path, self.root)
+        except Failure as error:
+            raise Failure(
+                f"the settings of {path} cannot be read back: {error}", "check that file and its neighbours"
+            ) from None
         if overrides:
-            raise StepError(overrides[0].message(path), f"{overrides[0].hint(path)}{f', or {hint}' if hint else ''}")
+            raise Failure(overrides[0].message(path), f"{overrides[0].hint(path)}{f', or {hint}' if hint else ''}")
 
     def wait(
         self, what: str, probe: Callable[[], tuple[Any, object]], timeout: float, hint: str, pause: float = 0.3
     ) -> Any:
         """Poll `probe`, which returns (value, status), and return its first true value.
 
-        Raise StepError with `what` and the last status after `timeout` seconds, or Cancelled.
+        Raise Failure with `what` and the last status after `timeout` seconds, or Cancelled.
         """
         self.log(f"waiting for {what} (timeout: {timeout:.0f} s)")
         try:
             return until(with_status(probe), timeout, what, pause=pause, sleep=self._sleep)
         except TimedOut as late:
-            raise StepError(late.message, hint) from None
+            raise Failure(late.message, hint) from None
 
     def release(self) -> dict[str, str]:
         """Return os-release as a dict (keys in capitals)."""
@@ -132,7 +122,7 @@ class Board:
 
     def architecture(self) -> str:
         """Return the architecture of the userland as dpkg names it, such as ``armhf``; "" without dpkg."""
-        return self.shell.run(["dpkg", "--print-architecture"]).output.strip() if self.has("dpkg") else ""
+        return apt.architecture() if self.has("dpkg") else ""
 
     def model(self) -> str:
         """Return the board's model, an empty string if it is unknown."""
@@ -151,14 +141,14 @@ class Board:
 
     def free_mb(self, absolute: str) -> int:
         """Return the free space of the file system of a path (or its nearest parent), in MB."""
-        return free_bytes(self.path(absolute)) // 1_000_000
+        return files.free_bytes(self.path(absolute)) // 1_000_000
 
     def need_space(self, absolute: str, megabytes: int, what: str) -> None:
-        """Raise StepError if less than `megabytes` are free at a path."""
+        """Raise Failure if less than `megabytes` are free at a path."""
         free = self.free_mb(absolute)
         if free < megabytes:
             hint = "expand the root file system or remove what is not needed (`df -h`, `apt-get clean`)"
-            raise StepError(f"{free} MB free at {absolute}, {what} needs {megabytes} MB", hint)
+            raise Failure(f"{free} MB free at {absolute}, {what} needs {megabytes} MB", hint)
 
     def facts(self) -> dict[str, Any]:
         """Return the board's model, operating system, architecture, Python version and free space."""

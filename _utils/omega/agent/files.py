@@ -1,81 +1,16 @@
-"""Desired file contents: diffs, and atomic writes that survive a power loss."""
+"""The desired content of a file on a board, and how the file differs from it."""
 
 from __future__ import annotations
 
-import contextlib
-import errno
-import functools
 import grp
 import os
 import pwd
 import stat
 from dataclasses import dataclass
 
-from omega.agent.board import Board, read_file
-from omega.agent.errors import StepError
+from omega.agent.board import Board
 from omega.agent.step import Diff, Step
-from omega.system.files import replacing, sync_folder
-
-
-def write(path: str, text: str | bytes, mode: int | None = None, owner: tuple[int, int] | None = None) -> None:
-    """Replace a file atomically: write a temporary file, fsync, rename, and fsync the directory.
-
-    Without `mode` and `owner`, an existing file keeps its mode and owner; a new file gets 0644 and the current user.
-    """
-    data = text.encode("utf-8", "surrogateescape") if isinstance(text, str) else text
-    path = os.path.realpath(path)
-    folder = os.path.dirname(path)
-    try:
-        os.makedirs(folder, mode=0o755, exist_ok=True)
-        mode, owner = _kept(path, mode, owner)
-        with replacing(path, functools.partial(_rename, data=data)) as stream:
-            stream.write(data)
-            _set_attributes(stream.fileno(), mode, owner)
-        with contextlib.suppress(OSError):  # FAT and overlay folders may refuse
-            sync_folder(folder)
-    except OSError as error:
-        raise StepError(f"{path} cannot be written: {error.strerror}", _hint(error)) from None
-
-
-def _hint(error: OSError) -> str:
-    if error.errno == errno.ENOSPC:
-        return "free some space on the card (`df -h`)"
-    if error.errno == errno.EROFS:
-        return "the file system is read-only: look for card errors with `dmesg`, then `mount -o remount,rw`"
-    return "check the folder's owner and mode"
-
-
-def _kept(path: str, mode: int | None, owner: tuple[int, int] | None) -> tuple[int, tuple[int, int]]:
-    try:
-        found = os.stat(path)
-    except FileNotFoundError:
-        return (0o644 if mode is None else mode), owner or (os.geteuid(), os.getegid())
-    kept = stat.S_IMODE(found.st_mode) if mode is None else mode
-    return kept, owner or (found.st_uid, found.st_gid)
-
-
-def _set_attributes(handle: int, mode: int, owner: tuple[int, int]) -> None:
-    try:
-        os.fchmod(handle, mode)
-        os.fchown(handle, *owner)
-    except PermissionError:
-        # The boot partition is FAT: it has no owners and no modes.
-        if os.geteuid() == 0:
-            return
-        raise
-
-
-def _rename(temporary: str, path: str, data: bytes) -> None:
-    try:
-        os.replace(temporary, path)
-    except OSError as error:
-        if error.errno != errno.EBUSY:
-            raise
-        # A bind mount (a container's /etc/hosts) cannot be renamed over, only rewritten.
-        with open(path, "r+b") as stream:
-            stream.write(data)
-            stream.truncate()
-            os.fsync(stream.fileno())
+from omega.system import files
 
 
 @dataclass
@@ -91,7 +26,7 @@ class File:
         """Return how the board's file differs."""
         diff = Diff()
         path = board.path(self.path)
-        old = read_file(path)
+        old = board.read(self.path)
         if self.text is None:
             if old is not None:
                 diff.add(f"remove {self.path}")
@@ -114,7 +49,7 @@ class File:
         if self.text is None:
             os.unlink(board.path(self.path))
         else:
-            write(board.path(self.path), self.text, self.mode, self._ids())
+            files.rewrite(board.path(self.path), self.text, self.mode, self._ids())
         return True
 
     def _ids(self) -> tuple[int, int] | None:

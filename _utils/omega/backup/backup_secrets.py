@@ -9,14 +9,12 @@ import time
 from dataclasses import dataclass, field
 from typing import Any
 
-from omega.agent import files
 from omega.agent.errors import StepError
 from omega.agent.step import Diff, Step
 from omega.backup import backup_kit
 from omega.backup.backup_kit import FOLDER
 from omega.repository.generations import GenerationRecord
-from omega.system import files as core_files
-from omega.system import formats, layout
+from omega.system import files, formats, layout
 from omega.system.errors import Failure
 
 LOCK_TIMEOUT = 60.0  # seconds
@@ -99,7 +97,7 @@ class BackupSecrets(Step[BackupSecretsResult]):
                 continue
             path = self.board.path(f"{FOLDER}/{name}")
             self._create_folder(os.path.dirname(path), owner)
-            files.write(path, text, 0o600, (owner.st_uid, owner.st_gid))
+            files.rewrite(path, text, 0o600, (owner.st_uid, owner.st_gid))
         if self.generations or self.keys:
             self._update_record()
 
@@ -118,9 +116,9 @@ class BackupSecrets(Step[BackupSecretsResult]):
         if not phrase:
             raise StepError(f"{FOLDER}/recovery is missing", backup_kit.INIT)
         # The Salt master updates the record under the same lock (omega.cluster.secrets.store).
-        with open(f"{secrets}/.lock", "wb", opener=core_files.private) as lock:
-            core_files.inherit_owner(lock.fileno(), secrets)
-            core_files.lock(lock, LOCK_TIMEOUT, StepError(f"{layout.SECRETS} is locked", "see `lslocks`"))
+        with open(f"{secrets}/.lock", "wb", opener=files.private) as lock:
+            files.inherit_owner(lock.fileno(), secrets)
+            files.lock(lock, LOCK_TIMEOUT, StepError(f"{layout.SECRETS} is locked", "see `lslocks`"))
             record = self._record()
             for name, generation in self.generations.items():
                 record.advance(name, generation, phrase)
@@ -186,10 +184,10 @@ class BackupLoan(Step[None]):
 
     def apply(self) -> None:
         folder = self.board.path(layout.BACKUP_LOAN)
-        core_files.remove_tree(folder)
+        files.remove_tree(folder)
         for name, text in self.files.items():
             os.makedirs(folder, 0o700, exist_ok=True)
-            core_files.write(f"{folder}/{name}", text, 0o600)
+            files.write(f"{folder}/{name}", text, 0o600)
 
 
 @dataclass
@@ -218,7 +216,7 @@ class BackupKit(Step[bool]):
         # No later than the board's clock: a time in the future would hide a stale kit.
         at = min(self.checked, int(time.time())) if self.board.live else self.checked
         text = json.dumps({"hash": self.hash, "checked": at}) + "\n"
-        files.write(path, text, 0o600, (owner.st_uid, owner.st_gid))
+        files.rewrite(path, text, 0o600, (owner.st_uid, owner.st_gid))
 
     def verify(self) -> None:
         if backup_kit.mark(self.board)["hash"] != self.hash:

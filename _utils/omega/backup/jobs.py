@@ -10,12 +10,12 @@ from dataclasses import dataclass, field
 from typing import Any, Optional
 
 from omega.agent.board import Board
-from omega.agent.errors import StepError
 from omega.agent.step import Diff, Step
 from omega.backup import status
 from omega.backup.status import BackupState
 from omega.repository.backup_state import JobResult
-from omega.system import job
+from omega.system import job, systemctl
+from omega.system.errors import Failure
 
 PROGRESS_KEYS = ("what", "group", "percent", "bytes_done", "bytes_total", "rate")
 FOLLOW_TIMEOUT = 3 * 86400.0  # the first backup of a large node over a slow line takes more than a day
@@ -78,7 +78,7 @@ class BackupStart(Step[BackupStartResult]):
             raise status.unconfigured(self.board)
         if facts.running not in ("", what):
             other = facts.running
-            raise StepError(f"a {other} is running on this node", f"run this again after the {other} has ended")
+            raise Failure(f"a {other} is running on this node", f"run this again after the {other} has ended")
         self._result = BackupStartResult(attached=facts.running == what, before=marker(what, facts.state))
         diff = Diff()
         if not self._result.attached:
@@ -90,9 +90,9 @@ class BackupStart(Step[BackupStartResult]):
         unit = f"{status.UNITS[self.what]}.service"
         # Starting a unit in auto-restart waits for the scheduled restart (systemd, service_start: EAGAIN).
         again = status.show(self.board, unit)[unit].get("sub", "").startswith("auto-restart")
-        self.board.shell.run(["systemctl", "reset-failed", unit])  # also resets the count of StartLimitBurst=
-        command = ["systemctl", "restart" if again else "start", "--no-block", unit]
-        self.board.shell.must(command, f"on the node: systemctl status {unit}")
+        systemctl.run("reset-failed", unit)  # also resets the count of StartLimitBurst=
+        verb = "restart" if again else "start"
+        systemctl.must(verb, "--no-block", unit, hint=f"on the node: systemctl status {unit}")
 
     def verify(self) -> None:
         """Skip verification: the run may already have finished, and `follow_backup` reads its result."""
@@ -111,7 +111,7 @@ def follow_backup(board: Board, what: str, before: str = "") -> BackupFollowResu
     _wait_for_run(board, what, unit)
     state, problem = status.read_state(board)
     if problem:
-        raise StepError(problem, "delete that file on the node: the next run writes it again")
+        raise Failure(problem, "delete that file on the node: the next run writes it again")
     new = marker(what, state) != before
     return BackupFollowResult(
         result=last_result(what, state) if new else None,
@@ -123,12 +123,11 @@ def follow_backup(board: Board, what: str, before: str = "") -> BackupFollowResu
 def _wait_for_run(board: Board, what: str, unit: str) -> None:
     """Wait until the run has ended; send the workstation each change of its progress."""
     shown: dict[str, Any] = {}
-    unlogged = Board(board.root, cancelled=board.cancelled)  # two polls a second would flood the log
 
     def poll() -> tuple[bool, str]:
         nonlocal shown
-        progress, _ = status.document(unlogged, status.PROGRESS)
-        if status.running(unlogged, status.show(unlogged, unit), progress) != what:
+        progress, _ = status.document(board, status.PROGRESS)
+        if status.running(board, status.show(board, unit), progress) != what:
             return True, ""
         now = {key: progress[key] for key in PROGRESS_KEYS if key in progress}
         now["group"] = ascii(now.get("group", ""))[1:-1]  # a path may have bytes that are no text

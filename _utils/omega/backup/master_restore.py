@@ -10,10 +10,9 @@ import stat
 import time
 from dataclasses import dataclass, field, replace
 
-from omega.agent import files
-from omega.agent.errors import StepError
 from omega.agent.step import Diff, Step
-from omega.system import layout
+from omega.system import files, layout, process, systemctl
+from omega.system.errors import Failure
 from omega.system.service_data import within
 
 ALLOWED_FOLDERS = (layout.SECRETS, "/etc/salt", layout.PILLAR)
@@ -64,14 +63,14 @@ class MasterRestore(Step[MasterRestoreResult]):
         for item in self.files:
             allowed = any(within(item.path, folder) for folder in ALLOWED_FOLDERS)
             if not allowed or os.path.normpath(item.path) != item.path:
-                raise StepError(f"{item.path} does not belong in a master archive", "report this as a bug")
+                raise Failure(f"{item.path} does not belong in a master archive", "report this as a bug")
             paths[self._state(item)].append(item.path)
         self._result = MasterRestoreResult(**paths, written=self._result.written)
         different = self._result.different
         if different and not self.force:
             more = f" (and {len(different) - 1} more)" if len(different) > 1 else ""
             hint = f"move it away; `rpiomega restore cluster --force` moves it to {REPLACED_FILES.format('DATE')}"
-            raise StepError(f"{different[0]}{more} exists with different content", hint)
+            raise Failure(f"{different[0]}{more} exists with different content", hint)
         diff = Diff()
         for path in self._result.missing:
             diff.add(f"write {path}")
@@ -88,9 +87,9 @@ class MasterRestore(Step[MasterRestoreResult]):
         for item in sorted(self.files, key=lambda item: item.path):
             if self._state(item) != "unchanged":
                 self._write(item)
-        if self.board.live and self.board.has("systemctl"):
+        if self.board.live and systemctl.is_booted():
             for unit in UNITS:  # reload the keys; a blank board has neither unit
-                self.board.shell.run(["systemctl", "try-restart", unit])
+                systemctl.run("try-restart", unit)
 
     def result(self) -> MasterRestoreResult:
         return self._result
@@ -116,7 +115,7 @@ class MasterRestore(Step[MasterRestoreResult]):
             copy = self.board.path(self._replaced_files) + item.path
             os.makedirs(os.path.dirname(copy), mode=0o700, exist_ok=True)
             os.chmod(self.board.path(self._replaced_files), 0o700)
-            self.board.shell.must(["mv", "--", path, copy], "see `df -h` on the board")
+            process.must(["mv", "--", path, copy], "see `df -h` on the board")
         _create_parents(os.path.dirname(path))
         if item.kind == "folder":
             os.mkdir(path, item.mode)
@@ -125,7 +124,7 @@ class MasterRestore(Step[MasterRestoreResult]):
         elif item.kind == "link":
             os.symlink(item.target, path)
         else:
-            files.write(path, base64.b64decode(item.content), item.mode, _owner(item))
+            files.rewrite(path, base64.b64decode(item.content), item.mode, _owner(item))
 
 
 def _create_parents(folder: str) -> None:

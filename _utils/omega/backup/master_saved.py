@@ -5,9 +5,9 @@ from __future__ import annotations
 import json
 from dataclasses import dataclass
 
-from omega.agent import files
 from omega.agent.step import Diff, Step
 from omega.backup import saved
+from omega.system import files
 
 
 @dataclass
@@ -30,7 +30,7 @@ class MasterSaved(Step[str]):
         return diff
 
     def apply(self) -> None:
-        files.write(self.board.path(saved.MARK), self._text(), 0o644)
+        files.rewrite(self.board.path(saved.MARK), self._text(), 0o644)
 
     def result(self) -> str:
         return saved.digest(self.board)

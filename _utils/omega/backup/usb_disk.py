@@ -10,12 +10,12 @@ from typing import Any
 
 from omega.agent import api
 from omega.agent.board import Board
-from omega.agent.errors import StepError
 from omega.agent.files import File
 from omega.agent.step import Diff, Step
 from omega.apps.run import remount, requirements
 from omega.repository import backup_disk
-from omega.system import mounts
+from omega.system import mounts, process, systemctl
+from omega.system.errors import Failure
 from omega.system.service_data import within
 
 MOUNT_POINT = "/mnt/usb"
@@ -101,8 +101,8 @@ def _blocker(disk: dict[str, Any], mount_points: list[str]) -> str:
 
 def list_usb_disks(board: Board) -> list[UsbDisk]:
     """Return the board's disks as `parse_disks` does, with the file systems of those that can be taken."""
-    listed = board.shell.must(LSBLK, MANUAL_HINT)
-    devices = json.loads(listed.output)["blockdevices"]
+    listed = process.must(LSBLK, MANUAL_HINT)
+    devices = json.loads(listed.stdout)["blockdevices"]
     return [_examine(board, disk) for disk in parse_disks(devices, mounts.fstab(board.path(FSTAB)))]
 
 
@@ -122,7 +122,7 @@ def _user_of(board: Board, point: str) -> str:
             return f"the app {app}"
     containers, error = api.docker(board, "/containers/json?all=true")
     if error and board.exists(api.DOCKER):
-        raise StepError(f"Docker does not say whether a container uses {point}: {error}", "run the command again")
+        raise Failure(f"Docker does not say whether a container uses {point}: {error}", "run the command again")
     for container in containers or []:
         for mount in container["Mounts"] or []:
             source = mount.get("Source") or "/"  # node_exporter and the like mount all of the host
@@ -138,11 +138,12 @@ def _probe(board: Board, disk: UsbDisk) -> UsbDisk:
         with open(board.path(disk.device), "rb") as device:
             device.read(_SIGNATURE_BYTES)
     except OSError as error:
-        raise StepError(f"{disk.device} cannot be read: {error.strerror}", hint) from None
-    probe = board.shell.run(["blkid", "--probe", "--output", "export", disk.device])
-    if probe.code not in (0, _NOTHING_FOUND):
-        raise StepError(f"the file system of {disk.device} cannot be identified: {probe.last}", MANUAL_HINT)
-    return replace(disk, file_system=probe.values.get("TYPE", ""), uuid=probe.values.get("UUID", ""))
+        raise Failure(f"{disk.device} cannot be read: {error.strerror}", hint) from None
+    probe = process.logged(["blkid", "--probe", "--output", "export", disk.device])
+    if probe.returncode not in (0, _NOTHING_FOUND):
+        raise Failure(f"the file system of {disk.device} cannot be identified: {probe.error}", MANUAL_HINT)
+    values = process.parse_values(probe.stdout)
+    return replace(disk, file_system=values.get("TYPE", ""), uuid=values.get("UUID", ""))
 
 
 @dataclass
@@ -165,7 +166,7 @@ class MountUsbDisk(Step[None]):
         diff = self._fstab().diff(self.board)
         if diff and self.board.glob(f"{MOUNT_POINT}/*") + self.board.glob(f"{MOUNT_POINT}/.*"):
             hint = f"if that is the disk, add it to {FSTAB} and use --disk; otherwise unmount it, or move the files"
-            raise StepError(f"{MOUNT_POINT} is not empty", hint)
+            raise Failure(f"{MOUNT_POINT} is not empty", hint)
         if backup_disk.mount_problem(self.board.path(MOUNT_POINT)):
             diff.add(f"mount {MOUNT_POINT}")
         if self._needs_automount():
@@ -175,19 +176,19 @@ class MountUsbDisk(Step[None]):
     def apply(self) -> None:
         for point in self.desktop_mounts:
             # Never lazy or forced: a program may still be writing there.
-            self.board.shell.must(["umount", point], "close the programs that use the disk, and run the command again")
+            process.must(["umount", point], "close the programs that use the disk, and run the command again")
         former = File(FSTAB, self.board.read(FSTAB))
         self._fstab().apply(self.board)
         try:
             remount.mount(MOUNT_POINT)
         except remount.MountError as error:
             former.apply(self.board)
-            raise StepError(f"the disk cannot be mounted: {error.message}", "see `dmesg` on the node") from None
-        self.board.shell.must(["systemctl", "daemon-reload"], "see this node's log", timeout=120)
+            raise Failure(f"the disk cannot be mounted: {error.message}", "see `dmesg` on the node") from None
+        systemctl.daemon_reload()
         if self._needs_automount():
             # systemd starts the unit only on a free mount point. The next access, by `verify`, mounts the disk again.
-            self.board.shell.must(["umount", MOUNT_POINT], f"stop what uses {MOUNT_POINT}, and run the command again")
-            self.board.shell.must(["systemctl", "start", AUTOMOUNT_UNIT], f"see `journalctl -u {AUTOMOUNT_UNIT}`")
+            process.must(["umount", MOUNT_POINT], f"stop what uses {MOUNT_POINT}, and run the command again")
+            systemctl.must("start", AUTOMOUNT_UNIT)
 
     def _needs_automount(self) -> bool:
         """Return whether the unit that mounts the disk after a replug can run, and does not. A boot would start it."""
@@ -197,9 +198,9 @@ class MountUsbDisk(Step[None]):
         return unit.get("CanStart") == "yes" and unit.get("ActiveState") != "active"
 
     def _fstab(self) -> File:
-        """Return /etc/fstab with the disk's entry. Raise StepError if another entry has the disk, or its place."""
+        """Return /etc/fstab with the disk's entry. Raise Failure if another entry has the disk, or its place."""
         if not re.fullmatch(r"[\w-]+", self.uuid):
-            raise StepError("the disk's file system has no UUID", MANUAL_HINT)
+            raise Failure("the disk's file system has no UUID", MANUAL_HINT)
         lines = (self.board.read(FSTAB) or "").splitlines()
         entry = [f"UUID={self.uuid}", MOUNT_POINT]
         for line in lines:
@@ -207,6 +208,6 @@ class MountUsbDisk(Step[None]):
             if fields == entry:
                 return File(FSTAB, self.board.read(FSTAB))
             if set(fields) & set(entry) and not fields[0].startswith("#"):
-                raise StepError(f"{FSTAB} has the entry `{' '.join(fields)}`", f"remove that line, or {MANUAL_HINT}")
+                raise Failure(f"{FSTAB} has the entry `{' '.join(fields)}`", f"remove that line, or {MANUAL_HINT}")
         lines.append(" ".join([*entry, self.file_system, FILE_SYSTEMS[self.file_system]]))
         return File(FSTAB, "\n".join(lines) + "\n")

@@ -13,9 +13,9 @@ from dataclasses import dataclass
 from typing import Callable
 
 from omega.agent.board import Board
-from omega.agent.errors import StepError
 from omega.board import kernel_line
 from omega.board.kernel_line import MEMORY_FLAGS
+from omega.system.errors import Failure
 
 CONFIG, CMDLINE = "config.txt", "cmdline.txt"
 ARMBIAN = "/boot/armbianEnv.txt"
@@ -28,7 +28,7 @@ MOVED = "DO NOT EDIT"  # bookworm leaves this text in place of a file that has m
 class BootFile:
     """A file that contains kernel arguments.
 
-    :param edit: takes the text and the flags, and returns the text with the flags added, or raises StepError
+    :param edit: takes the text and the flags, and returns the text with the flags added, or raises Failure
     :param line: whether the file is the complete command line (cmdline.txt) rather than an addition to it
     """
 
@@ -38,11 +38,11 @@ class BootFile:
 
 
 def find(board: Board) -> list[BootFile]:
-    """Return a board's boot files; [] for another boot loader. Raise StepError if the boot partition is not mounted."""
+    """Return a board's boot files; [] for another boot loader. Raise Failure if the boot partition is not mounted."""
     folder = "/boot/firmware" if board.glob("/boot/firmware/*.txt") else "/boot"
     if MOVED in (board.read(f"{folder}/{CMDLINE}") or ""):
         cause = "the boot partition is not mounted at /boot/firmware, so its boot files cannot be changed"
-        raise StepError(cause, "run `sudo mount /boot/firmware` on the board; see `findmnt --verify` if that fails")
+        raise Failure(cause, "run `sudo mount /boot/firmware` on the board; see `findmnt --verify` if that fails")
     names = command_lines(lambda name: board.read(f"{folder}/{name}"))
     if not names:
         return [BootFile(ARMBIAN, edit_armbian)] if board.exists(ARMBIAN) else []
@@ -69,11 +69,11 @@ def command_lines(read: Callable[[str], str | None]) -> list[str]:
 
 
 def edit_cmdline(text: str, flags: tuple[str, ...] = MEMORY_FLAGS) -> str:
-    """Return a cmdline.txt with the flags in the line the firmware passes on; raise StepError if there is none."""
+    """Return a cmdline.txt with the flags in the line the firmware passes on; raise Failure if there is none."""
     if not kernel_line.split(text)[1]:
         what = "contains NUL bytes where the command line should be" if "\0" in text else "is empty"
         hint = "restore the line from /proc/cmdline or a backup next to the file, or the board will not boot"
-        raise StepError(what, hint)
+        raise Failure(what, hint)
     return edit_extra(text, flags)
 
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 import time
 from dataclasses import dataclass
 
-from omega.agent.errors import StepError
 from omega.agent.step import Diff, Step
+from omega.system import process
+from omega.system.errors import Failure
 
 TOLERANCE = 5.0
 
@@ -43,7 +44,7 @@ class Clock(Step[float]):
             self._set()
         if state.get("CanNTP") == "yes" and state.get("NTP") == "no" and not self.board.container():
             hint = "run `timedatectl set-ntp true` on the board to see the error"
-            self.board.shell.must(["timedatectl", "set-ntp", "true"], hint, timeout=30)
+            process.must(["timedatectl", "set-ntp", "true"], hint, timeout=30)
 
     def result(self) -> float:
         return round(self._offset(), 1)
@@ -54,9 +55,9 @@ class Clock(Step[float]):
             time.clock_settime(time.CLOCK_REALTIME, self._workstation_time())
         except OSError as error:
             cause = f"the clock is {offset:+.0f} s off and cannot be set: {error.strerror}"
-            raise StepError(cause, "in a container, set the host's clock; else run `date -s` as root") from None
+            raise Failure(cause, "in a container, set the host's clock; else run `date -s` as root") from None
         if self.board.has("fake-hwclock"):
-            self.board.shell.run(["fake-hwclock", "save"])
+            process.logged(["fake-hwclock", "save"])
 
     def _offset(self) -> float:
         """Return by how many seconds the board is ahead of the workstation."""
@@ -68,4 +69,4 @@ class Clock(Step[float]):
     def _timedate(self) -> dict[str, str]:
         if not self.board.has("timedatectl"):
             return {}
-        return self.board.shell.run(["timedatectl", "show"], timeout=15).values
+        return process.parse_values(process.logged(["timedatectl", "show"], timeout=15).stdout)

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from omega.agent import files
-from omega.agent.errors import StepError
 from omega.agent.files import File
 from omega.agent.step import Diff, Step
 from omega.board import boot_files, kernel_line
 from omega.board.kernel_line import MEMORY_FLAGS, PRESSURE_FLAG
+from omega.system import files
+from omega.system.errors import Failure
 from omega.system.files import BACKUP_SUFFIX
 
 # Exists from our edit until the next boot. The file's time would not do: a board has no clock while it boots.
@@ -33,7 +33,7 @@ class Cmdline(Step[None]):
         diff = Diff()
         try:
             desired = self._files()
-        except StepError as error:
+        except Failure as error:
             if not self.effective():
                 raise
             self.notes.append(f"{error.message}: {error.hint}")
@@ -67,16 +67,16 @@ class Cmdline(Step[None]):
             )
 
     def apply(self) -> None:
-        files.write(self.board.path(PENDING), "")
+        files.rewrite(self.board.path(PENDING), "")
         for file in self._files():
             old = self.board.read(file.path)
             backup = file.path + BACKUP_SUFFIX
             if old and old != file.text and not self.board.exists(backup):
-                files.write(self.board.path(backup), old)
+                files.rewrite(self.board.path(backup), old)
             file.apply(self.board)
 
     def _files(self) -> list[File]:
-        """Return the desired boot files. Raise StepError if a file is damaged."""
+        """Return the desired boot files. Raise Failure if a file is damaged."""
         desired = []
         for boot in boot_files.find(self.board):
             flags = self._flags(boot)
@@ -84,8 +84,8 @@ class Cmdline(Step[None]):
                 continue
             try:
                 desired.append(File(boot.path, boot.edit(self.board.read(boot.path) or "", flags)))
-            except StepError as error:
-                raise StepError(f"{boot.path} {error.message}", error.hint) from None
+            except Failure as error:
+                raise Failure(f"{boot.path} {error.message}", error.hint) from None
         return desired
 
     def _flags(self, boot: boot_files.BootFile) -> tuple[str, ...]:

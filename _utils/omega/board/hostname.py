@@ -7,10 +7,11 @@ import re
 import socket
 from dataclasses import dataclass, field
 
-from omega.agent.errors import StepError
 from omega.agent.files import File
 from omega.agent.step import Diff, Step
 from omega.board import mark
+from omega.system import systemctl
+from omega.system.errors import Failure
 
 BEGIN = "# rpiomega: begin (nodes of the cluster, written by the bootstrap)"
 END = "# rpiomega: end"
@@ -89,10 +90,10 @@ class Hostname(Step[None]):
             socket.sethostname(self.name)
         except OSError as error:
             hint = f"run `hostnamectl set-hostname {self.name}` on the board to see the error"
-            raise StepError(f"the kernel refuses the name: {error.strerror}", hint) from None
+            raise Failure(f"the kernel refuses the name: {error.strerror}", hint) from None
         if self.board.has("avahi-daemon"):
             # avahi reads the host name only at startup, and would keep announcing the old name.
-            self.board.shell.run(["systemctl", "try-restart", "avahi-daemon"], timeout=30)
+            systemctl.run("try-restart", "avahi-daemon", timeout=30)
 
     def _effective(self) -> str:
         return os.uname().nodename

@@ -9,6 +9,7 @@ import json
 from typing import Any
 
 from omega.agent.board import Board
+from omega.system import process
 
 KEYS = "/etc/ssh/ssh_host_*_key.pub"
 
@@ -30,7 +31,7 @@ def addresses(board: Board) -> list[dict[str, Any]]:
     """Return the board's IPv4 addresses of scope global: ``{"device", "address", "prefix", "dynamic"}``."""
     if not board.has("ip"):
         return []
-    output = board.shell.run(["ip", "-j", "-4", "addr", "show", "scope", "global"]).output
+    output = process.logged(["ip", "-j", "-4", "addr", "show", "scope", "global"]).stdout
     try:
         links = json.loads(output or "[]")
     except ValueError:

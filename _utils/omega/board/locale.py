@@ -5,10 +5,10 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 
-from omega.agent.errors import StepError
 from omega.agent.files import File
 from omega.agent.step import Diff, Step
-from omega.board import apt
+from omega.system import apt, process
+from omega.system.errors import Failure
 
 GEN = "/etc/locale.gen"
 DEFAULT = "/etc/default/locale"
@@ -66,12 +66,12 @@ class Locale(Step[None]):
                 file.apply(self.board)
         if self.board.live and not self._is_generated(name):
             if not self.board.has("locale-gen"):
-                apt.install(self.board, ["locales"])
+                apt.install(["locales"])
                 # The package's file has all names as comments; ours was there first.
                 File(GEN, edit_gen(self.board.read(GEN) or "", name)).apply(self.board)
-            self.board.shell.must(["locale-gen"], "see this node's log", timeout=600)
+            process.must(["locale-gen"], timeout=600)
             if not self._is_generated(name):
-                raise StepError(f"there is no locale {name}", "see /usr/share/i18n/SUPPORTED on the board")
+                raise Failure(f"there is no locale {name}", "see /usr/share/i18n/SUPPORTED on the board")
         # Set the default last: programs print warnings if the default locale does not exist.
         for file in self._files(name):
             file.apply(self.board)
@@ -83,7 +83,7 @@ class Locale(Step[None]):
         return files
 
     def _is_generated(self, name: str) -> bool:
-        listed = self.board.shell.run(["locale", "-a"]).output.split()
+        listed = process.logged(["locale", "-a"]).stdout.split()
         return _normalized(name) in map(_normalized, listed)
 
 

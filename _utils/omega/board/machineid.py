@@ -12,13 +12,13 @@ import tempfile
 import uuid
 from dataclasses import dataclass
 
-from omega.agent import api, files
+from omega.agent import api
 from omega.agent.board import Board
-from omega.agent.errors import StepError
 from omega.agent.step import Diff, Step
 from omega.board import identity
 from omega.board.sshd import uses_dropbear
-from omega.system import dockerd
+from omega.system import dockerd, files, process, systemctl
+from omega.system.errors import Failure
 
 MACHINE_ID = "/etc/machine-id"
 DBUS = "/var/lib/dbus/machine-id"
@@ -100,14 +100,14 @@ class MachineId(Step[list[str]]):
             other = self.machine_id or self.host_keys
             cause = f"this board is a copy of {other}'s card, and a member of a swarm"
             hint = "drain the node and leave the swarm, then run the same command again"
-            raise StepError(cause, f"{hint}; or add --renew-identity to change its identity anyway")
+            raise Failure(cause, f"{hint}; or add --renew-identity to change its identity anyway")
 
     def _new_machine_id(self) -> None:
         new = f"{uuid.uuid4().hex}\n"
-        files.write(self.board.path(MACHINE_ID), new, 0o444)
+        files.rewrite(self.board.path(MACHINE_ID), new, 0o444)
         dbus = self.board.path(DBUS)
         if os.path.exists(dbus) and not os.path.islink(dbus):
-            files.write(dbus, new, 0o444)
+            files.rewrite(dbus, new, 0o444)
         self.reboot = "to give all programs the new machine-id"
         self.notes.append("new machine-id: a board with an address from DHCP may get another one at its next boot")
 
@@ -117,10 +117,10 @@ class MachineId(Step[list[str]]):
         # Generate the new keys before removing the old: without keys, sshd would not start after a power loss.
         with tempfile.TemporaryDirectory(prefix=".rpiomega-", dir=folder) as staging:
             os.makedirs(f"{staging}/etc/ssh")
-            result = self.board.shell.run(["ssh-keygen", "-A", "-f", staging], timeout=120, finish=True)
+            result = process.logged(["ssh-keygen", "-A", "-f", staging], timeout=120, finish=True)
             new = sorted(glob.glob(f"{staging}/etc/ssh/ssh_host_*_key*"))
-            if result.code or not new:
-                raise StepError(f"ssh-keygen failed: {result.last}", "see `ssh-keygen -A` on the board")
+            if result.returncode or not new:
+                raise Failure(f"ssh-keygen failed: {result.error}", "see `ssh-keygen -A` on the board")
             os.sync()
             for path in new:
                 os.replace(path, f"{folder}/{os.path.basename(path)}")
@@ -128,4 +128,4 @@ class MachineId(Step[list[str]]):
             os.unlink(path)
         if self.board.live:
             # A reload keeps this connection open.
-            self.board.shell.run(["systemctl", "try-reload-or-restart", "ssh"], timeout=30)
+            systemctl.run("try-reload-or-restart", "ssh", timeout=30)

@@ -10,9 +10,9 @@ import re
 from dataclasses import dataclass
 from pathlib import Path
 
-from omega.agent.errors import StepError
 from omega.agent.step import Diff, Step
-from omega.board import apt
+from omega.system import apt, process
+from omega.system.errors import Failure
 
 SECTOR = 512  # the unit of sizes in sysfs, on every disk
 # Images leave some space after the last partition, for alignment and GPT's backup table.
@@ -82,25 +82,25 @@ class Rootfs(Step[None]):
         if partition.unallocated > SLACK:
             if not self.board.has("growpart"):
                 # growpart calls sfdisk, which is a separate package since bookworm.
-                apt.install(self.board, ["cloud-guest-utils", "fdisk"])
+                apt.install(["cloud-guest-utils", "fdisk"])
             command = ["growpart", partition.disk, str(partition.number)]
-            self.board.shell.must(command, f"see `sudo sfdisk -l {partition.disk}`", timeout=120, finish=True)
+            process.must(command, f"see `sudo sfdisk -l {partition.disk}`", timeout=120, finish=True)
         hint = f"run `sudo resize2fs {partition.device}` on the board to see the error"
-        self.board.shell.must(["resize2fs", partition.device], hint, timeout=900, finish=True)
+        process.must(["resize2fs", partition.device], hint, timeout=900, finish=True)
 
     def _check_persistent(self) -> None:
-        """Raise StepError if the root is an in-memory overlay, on which no installation would persist."""
+        """Raise Failure if the root is an in-memory overlay, on which no installation would persist."""
         words = (self.board.read("/proc/cmdline") or "").split()
         if "boot=overlay" in words or any(word.startswith("overlayroot=tmpfs") for word in words):
             cause = "the root file system is an overlay in memory: all changes are lost with the next boot"
             off = "switch it off (`sudo raspi-config nonint do_overlayfs 1`, or overlayroot.conf)"
-            raise StepError(cause, f"{off}, reboot, then run the same command again")
+            raise Failure(cause, f"{off}, reboot, then run the same command again")
 
     def _ext_size(self, device: str) -> int | None:
         """Return the size of an ext file system in bytes; None for another type."""
         if not self.board.has("dumpe2fs"):
             return None
-        output = self.board.shell.run(["dumpe2fs", "-h", device]).output
+        output = process.logged(["dumpe2fs", "-h", device]).stdout
         blocks = dict(re.findall(r"^Block (count|size):\s+(\d+)$", output, re.MULTILINE))
         return int(blocks["count"]) * int(blocks["size"]) if blocks else None
 

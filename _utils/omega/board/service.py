@@ -5,11 +5,11 @@ from __future__ import annotations
 import os
 import re
 
-from omega.agent import files
 from omega.agent.board import Board
-from omega.agent.errors import StepError
 from omega.agent.files import File
 from omega.agent.step import Diff
+from omega.system import files, process, systemctl
+from omega.system.errors import Failure
 
 MARK = "# Written by rpiomega.\n"
 # The program of a unit, by installation method.
@@ -20,14 +20,12 @@ DROP_IN = "/etc/systemd/system/{}.d/rpiomega-restart.conf"
 START_TIMEOUT = 600  # seconds; while a slow board boots, importing Salt takes longer than systemd's default of 90
 # Salt's own units never restart, and a minion that has given up on its master exits with 0 (salt/cli/daemons.py).
 RESTART_SETTINGS = f"[Service]\nRestart=always\nRestartSec=10\nTimeoutStartSec={START_TIMEOUT}\n"
-# systemd's lines around every failed start, which do not name the cause.
-_SUMMARY = re.compile(r"^(Starting|Failed to start) |\.service: (Main process exited|Failed with result|Consumed)")
 
 
 def check(board: Board, unit: str) -> Diff:
     """Return what a unit still needs: to be enabled, started, or restarted because its files have changed."""
     diff = Diff()
-    state = _state(board, unit)
+    state = board.units([unit], ["UnitFileState", "ActiveState"])[unit]
     if state.get("UnitFileState") != "enabled":
         diff.add(f"enable {unit}")
     if state.get("ActiveState") not in ("active", "activating", "reloading"):
@@ -37,42 +35,27 @@ def check(board: Board, unit: str) -> Diff:
     return diff
 
 
-def _state(board: Board, unit: str) -> dict[str, str]:
-    """Return a unit's UnitFileState and ActiveState; {} on a board without systemd."""
-    return board.units([unit], ["UnitFileState", "ActiveState"])[unit]
-
-
 def restart_later(board: Board, unit: str) -> None:
     """Record that a unit must be restarted. Call this before changing its program or configuration."""
-    files.write(board.path(PENDING.format(unit)), "")
+    files.rewrite(board.path(PENDING.format(unit)), "")
 
 
 def ensure(board: Board, unit: str) -> None:
-    """Enable a unit, start or restart it. Raise StepError with the cause from its journal."""
+    """Enable a unit, start or restart it. Raise Failure with the cause from its journal."""
     pending = board.path(PENDING.format(unit))
-    if not _is_enabled_and_current(board, unit):
-        board.shell.must(["systemctl", "enable", "--quiet", unit], "see this node's log")  # it also reloads systemd
-    action = "restart" if os.path.exists(pending) else "start"
-    result = board.shell.run(["systemctl", action, unit], timeout=START_TIMEOUT)
-    if result.code:
-        journal = board.shell.run(["journalctl", "-u", unit, "-n", "15", "--no-pager", "-o", "cat"])
-        causes = [line for line in journal.output.splitlines() if line.strip() and not _SUMMARY.search(line)]
-        cause = causes[-1] if causes else journal.last
-        raise StepError(f"{unit} does not start: {cause}", f"see `journalctl -u {unit}` on the board")
+    state = systemctl.show(unit)
+    if state.is_outdated or not state.is_enabled:
+        systemctl.must("enable", "--quiet", unit, hint=process.LOG_HINT)  # it also reloads systemd
+    result = systemctl.run("restart" if os.path.exists(pending) else "start", unit, timeout=START_TIMEOUT)
+    if result.returncode:
+        cause = (systemctl.journal(unit) or [result.error])[-1]
+        raise Failure(f"{unit} does not start: {cause}", f"see `journalctl -u {unit}` on the board")
     if os.path.exists(pending):
         os.unlink(pending)
 
 
-def _is_enabled_and_current(board: Board, unit: str) -> bool:
-    """Return whether a unit is enabled, and systemd knows its files. It reads those of a new unit without a reload."""
-    values = board.units([unit], ["UnitFileState", "NeedDaemonReload", "DropInPaths"])[unit]
-    # NeedDaemonReload of systemd 252 overlooks the drop-ins in a new folder.
-    has_drop_in = DROP_IN.format(unit) in values.get("DropInPaths", "")
-    return values.get("UnitFileState") == "enabled" and values.get("NeedDaemonReload") == "no" and has_drop_in
-
-
 def check_program(board: Board, unit: str, program: str) -> None:
-    """Raise StepError if a unit starts a program other than `program`; the error names the responsible file.
+    """Raise Failure if a unit starts a program other than `program`; the error names the responsible file.
 
     A unit in /etc/systemd/system takes precedence over the packaged one, and a drop-in can replace ExecStart
     (systemd.unit(5)).
@@ -83,7 +66,7 @@ def check_program(board: Board, unit: str, program: str) -> None:
         return
     drop_ins = values.get("DropInPaths", "").split()
     by = [path for path in drop_ins if "ExecStart" in (board.read(path) or "")] or [values.get("FragmentPath", unit)]
-    raise StepError(
+    raise Failure(
         f"{unit} starts {found[1]} instead of {program} (set in {by[-1]})",
         f"remove that installation of Salt or move {by[-1]} away, then run the bootstrap again",
     )

@@ -9,10 +9,10 @@ import shutil
 from dataclasses import dataclass
 from urllib.parse import urlsplit
 
-from omega.agent.errors import StepError
 from omega.agent.files import File
 from omega.agent.step import Diff, Step
-from omega.board import apt
+from omega.system import apt, process
+from omega.system.errors import Failure
 
 APT = "/etc/apt/apt.conf.d/80rpiomega-proxy"
 # pip reads this before /etc/pip.conf, which belongs to the system (Raspberry Pi OS adds piwheels there).
@@ -53,8 +53,8 @@ class ConfigureSources(Step[None]):
         if not self.board.live:
             return
         if any(path.startswith(CAS) for path in changed) or self._unbundled():
-            apt.install(self.board, ["ca-certificates"])
-            self.board.shell.must(["update-ca-certificates"], "see this node's log", timeout=180)
+            apt.install(["ca-certificates"])
+            process.must(["update-ca-certificates"], timeout=180)
 
     def _unbundled(self) -> bool:
         """Return whether the system's bundle lacks a certificate of the site, as after a run that was interrupted."""
@@ -71,7 +71,7 @@ class ConfigureSources(Step[None]):
         names = {pem: f"{CAS}/{hashlib.sha256(pem.encode()).hexdigest()[:16]}.crt" for pem in self._certificates()}
         paths = {path: f"{pem}\n" for pem, path in names.items()}
         if self.ca and not paths:
-            raise StepError("sources.ca_bundle contains no certificate", "give a PEM file")
+            raise Failure("sources.ca_bundle contains no certificate", "give a PEM file")
         desired += [File(path, pem) for path, pem in paths.items()]
         folder = self.board.path(CAS)
         present = os.listdir(folder) if os.path.isdir(folder) else []

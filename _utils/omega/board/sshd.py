@@ -5,12 +5,12 @@ from __future__ import annotations
 import os
 from dataclasses import dataclass
 
-from omega.agent import files
 from omega.agent.board import Board
-from omega.agent.errors import StepError
 from omega.agent.files import File
 from omega.agent.step import Diff, Step
 from omega.board.network import links
+from omega.system import files, process, systemctl
+from omega.system.errors import Failure
 
 # sshd takes the first value it reads (sshd_config(5)), so this must sort before 50-cloud-init.conf.
 PATH = "/etc/ssh/sshd_config.d/10-rpiomega.conf"
@@ -48,7 +48,7 @@ class Sshd(Step[None]):
                 "switch to OpenSSH (DietPi: `dietpi-software`); or set system.ssh_passwords to keep, and add -s to "
                 "DROPBEAR_EXTRA_ARGS in /etc/default/dropbear"
             )
-            raise StepError("password logins stay on: the SSH server is Dropbear, and only OpenSSH is supported", hint)
+            raise Failure("password logins stay on: the SSH server is Dropbear, and only OpenSSH is supported", hint)
         if self.passwords != "off" and self.board.exists(ARMBIAN_WIZARD):
             self.notes.append(
                 "root may still accept Armbian's default password over SSH: log in as root and finish the first-login "
@@ -64,34 +64,34 @@ class Sshd(Step[None]):
     def apply(self) -> None:
         if self.passwords == "off" and not self.proven:
             cause = "password logins stay on: key login could not be verified"
-            raise StepError(cause, "install your key (`rpiomega help admins`), or set system.ssh_passwords to keep")
+            raise Failure(cause, "install your key (`rpiomega help admins`), or set system.ssh_passwords to keep")
         before = self.board.read(PATH)
-        files.write(self.board.path(PENDING), "")
+        files.rewrite(self.board.path(PENDING), "")
         self._file().apply(self.board)
         if self.board.live and not uses_dropbear(self.board):
-            checked = self.board.shell.run(["sshd", "-t"], timeout=15)
-            if checked.code:
+            checked = process.logged(["sshd", "-t"], timeout=15)
+            if checked.returncode:
                 File(PATH, before, 0o644).apply(self.board)
                 os.unlink(PENDING)
-                raise StepError(f"sshd refuses its configuration: {checked.last}", "see `sshd -t` on the board")
+                raise Failure(f"sshd refuses its configuration: {checked.error}", "see `sshd -t` on the board")
             # A reload keeps existing sessions open.
-            self.board.shell.must(["systemctl", "reload-or-restart", "ssh"], "see `journalctl -u ssh`", timeout=30)
+            systemctl.must("reload-or-restart", "ssh", timeout=30)
         os.unlink(self.board.path(PENDING))
 
     def _check_effective(self) -> None:
-        """Raise StepError if sshd does not read our file, or another file takes precedence; warn about `Match`."""
-        effective = self.board.shell.must(["sshd", "-T"], "see `sshd -t` on the board").output.splitlines()
+        """Raise Failure if sshd does not read our file, or another file takes precedence; warn about `Match`."""
+        effective = process.must(["sshd", "-T"], "see `sshd -t` on the board").stdout.splitlines()
         for keyword in KEYWORDS:
             if f"{keyword.lower()} no" not in effective:
                 hint = (
                     f"remove the other setting (`sudo grep -ri {keyword} /etc/ssh`), and check that sshd_config begins "
                     "with `Include /etc/ssh/sshd_config.d/*.conf`"
                 )
-                raise StepError(f"`{keyword} no` of {PATH} has no effect", hint)
+                raise Failure(f"`{keyword} no` of {PATH} has no effect", hint)
         client, _, server, port = links.ssh_connection() or ["127.0.0.1", "", "127.0.0.1", "22"]
         user = os.environ.get("SUDO_USER", "root")
         connection = f"user={user},host={client},addr={client},laddr={server},lport={port}"
-        for_us = self.board.shell.run(["sshd", "-T", "-C", connection]).output.splitlines()
+        for_us = process.logged(["sshd", "-T", "-C", connection]).stdout.splitlines()
         if allowed := [keyword for keyword in KEYWORDS if f"{keyword.lower()} yes" in for_us]:
             self.notes.append(
                 f"warning: {user} can still log in with a password, because a Match block sets {allowed[0]}: "

@@ -9,9 +9,10 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 
-from omega.agent.errors import StepError
 from omega.agent.files import File, apply_all
 from omega.agent.step import Diff, Step
+from omega.system import process, systemctl
+from omega.system.errors import Failure
 from omega.system.mounts import plain
 
 RPI = "/etc/rpi/swap.conf"
@@ -46,21 +47,21 @@ class Swap(Step[None]):
     def apply(self) -> None:
         if apply_all(self.board, self._files()) and self.board.live:
             # rpi-swap and fstab take effect through systemd's generators.
-            self.board.shell.must(["systemctl", "daemon-reload"], "see this node's log", timeout=120)
+            systemctl.daemon_reload()
         if self._dphys_enabled():
-            self.board.shell.must(["systemctl", "disable", "--quiet", DPHYS], "see this node's log", timeout=120)
+            systemctl.must("disable", "--quiet", DPHYS)
         if self._armbian_disabled():
             hint = f"run `sudo systemctl unmask {ARMBIAN_UNIT}` on the board"
-            self.board.shell.must(["systemctl", "enable", "--quiet", ARMBIAN_UNIT], hint, timeout=120)
+            systemctl.must("enable", "--quiet", ARMBIAN_UNIT, hint=hint)
         for device, used in self._unwanted_devices().items():
             # What is swapped out must fit into memory, or the kernel kills processes.
             if used < self._available_memory() // 2:
-                self.board.shell.run(["swapoff", device], timeout=300, finish=True)
+                process.logged(["swapoff", device], timeout=300, finish=True)
 
     def verify(self) -> None:
         left = self._configuration_diff()
         if left:
-            raise StepError(f"still differs after the change: {left.lines[0]}", "see this node's log")
+            raise Failure(f"still differs after the change: {left.lines[0]}", "see this node's log")
         if self._unwanted_devices():
             self.reboot = "to release the swap that is still in use"
         elif self._zram_pending():
@@ -87,13 +88,13 @@ class Swap(Step[None]):
         return files
 
     def _dphys_enabled(self) -> bool:
-        return self.board.has(DPHYS) and not self.board.shell.run(["systemctl", "is-enabled", "--quiet", DPHYS]).code
+        return self.board.has(DPHYS) and systemctl.is_enabled(DPHYS)
 
     def _armbian_disabled(self) -> bool:
         """Return whether zram is desired, but Armbian's service for it does not start at boot."""
         if self.swap != "zram" or not self.board.live or not self.board.exists(ARMBIAN):
             return False
-        return bool(self.board.shell.run(["systemctl", "is-enabled", "--quiet", ARMBIAN_UNIT]).code)
+        return not systemctl.is_enabled(ARMBIAN_UNIT)
 
     def _zram_pending(self) -> bool:
         """Return whether the board's own tool, which runs only at boot, has yet to create the desired zram swap."""

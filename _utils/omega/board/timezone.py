@@ -5,10 +5,10 @@ from __future__ import annotations
 import os
 from dataclasses import dataclass
 
-from omega.agent.errors import StepError
 from omega.agent.files import File
 from omega.agent.step import Diff, Step
 from omega.system import files
+from omega.system.errors import Failure
 
 ZONES = "/usr/share/zoneinfo"
 LOCALTIME = "/etc/localtime"
@@ -32,7 +32,7 @@ class Timezone(Step[None]):
             return diff
         if not self.board.exists(f"{ZONES}/{zone}"):
             cause = f"the board has no time zone {zone}"
-            raise StepError(cause, "see `timedatectl list-timezones`; a minimal image may lack the package tzdata")
+            raise Failure(cause, "see `timedatectl list-timezones`; a minimal image may lack the package tzdata")
         now = self._now()
         if now != zone:
             diff.add(f"time zone {now or 'unset'} -> {zone}")

@@ -8,9 +8,9 @@ import re
 from dataclasses import dataclass
 from typing import Optional
 
-from omega.agent.board import Board, read_file
-from omega.agent.errors import StepError
-from omega.system import events
+from omega.agent.board import Board
+from omega.system import events, files
+from omega.system.errors import Failure
 
 CGROUPS = "/sys/fs/cgroup"
 TEMPERATURES = "/sys/class/thermal/thermal_zone*/temp"
@@ -70,7 +70,7 @@ def group_memory(board: Board, group: str) -> int:
     """Return the proportional set size of a cgroup's processes in bytes, which needs no memory controller."""
     total = 0
     for pid in processes(board, group):
-        with contextlib.suppress(StepError):  # the process has just ended
+        with contextlib.suppress(Failure):  # the process has just ended
             sizes = re.findall(r"^Pss: +(\d+) kB", board.read(f"/proc/{pid}/smaps_rollup") or "", re.MULTILINE)
             total += sum(map(int, sizes)) * 1024
     return total
@@ -80,15 +80,15 @@ def processes(board: Board, group: str) -> list[str]:
     """Return the process IDs of a cgroup, such as ``user.slice``, and of those below it."""
     found = []
     for folder, _, _ in os.walk(board.path(f"{CGROUPS}/{group}")):
-        with contextlib.suppress(StepError):  # the cgroup has just ended
-            found += (read_file(f"{folder}/cgroup.procs") or "").split()
+        with contextlib.suppress(OSError):  # the cgroup has just ended
+            found += (files.read(f"{folder}/cgroup.procs") or "").split()
     return found
 
 
 def _first_number(board: Board, path: str) -> float | None:
     try:
         return float((board.read(path) or "").partition(" ")[0])
-    except (ValueError, StepError):  # the file is missing, or its driver returns an error
+    except (ValueError, Failure):  # the file is missing, or its driver returns an error
         return None
 
 

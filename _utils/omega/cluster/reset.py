@@ -8,19 +8,18 @@ import re
 from dataclasses import dataclass, field
 
 from omega.agent.board import Board
-from omega.agent.errors import StepError
 from omega.agent.files import File, apply_all
 from omega.agent.step import Diff, Step
 from omega.apps.model import naming
 from omega.apps.model.naming import APP_LABEL
-from omega.board import apt, mark, service
+from omega.board import mark, service
 from omega.board.formula.formula_tree import BARE
 from omega.board.hostname import DROP_IN_PATH, without_block
 from omega.board.machineid import in_swarm
 from omega.board.network import veth
 from omega.board.salt import salt_onedir, salt_pip
-from omega.system import consul_agent, layout, mounts, service_data
-from omega.system import files as core_files
+from omega.system import apt, consul_agent, files, layout, mounts, process, service_data, systemctl
+from omega.system.errors import Failure
 from omega.system.schema import Name
 
 SALT_UNITS = ("salt-minion.service", "salt-master.service")
@@ -65,7 +64,7 @@ KEPT = {
     "/var/lib/docker-registry": "cached images",
     "/etc/salt": "Salt configuration that rpiomega did not write",
     **{
-        f"{folder}/*{core_files.BACKUP_SUFFIX}*": "a copy from before rpiomega changed the file"
+        f"{folder}/*{files.BACKUP_SUFFIX}*": "a copy from before rpiomega changed the file"
         for folder in ("/boot", "/boot/*", "/etc/*", "/etc/*/*", "/usr/local/bin")
     },
 }
@@ -150,7 +149,7 @@ class SnapshotConsul(Step[None]):
         return Diff([f"start {SNAPSHOT_UNIT}"] if has_unit else [])
 
     def apply(self) -> None:
-        if self.board.shell.run(["systemctl", "start", SNAPSHOT_UNIT], timeout=660).code:  # the unit's limit is 600 s
+        if systemctl.run("start", SNAPSHOT_UNIT, timeout=660).returncode:  # the unit's limit is 600 s
             self.notes.append("no new Consul snapshot could be saved; the earlier snapshots are kept")
 
     def verify(self) -> None:
@@ -174,30 +173,29 @@ class Disconnect(Step[None]):
             if self._app_containers():
                 diff.add("stop the apps")
             # Without a running engine, assume that the container exists.
-            result = self.board.shell.run(["docker", "ps", "--all", "--format", "{{.Names}}"])
-            if result.code or consul_agent.CONTAINER in result.output.split():
+            result = process.logged(["docker", "ps", "--all", "--format", "{{.Names}}"])
+            if result.returncode or consul_agent.CONTAINER in result.stdout.split():
                 diff.add(f"remove the container {consul_agent.CONTAINER}")
         return diff
 
     def apply(self) -> None:
-        shell = self.board.shell
         # First, because a state that is being applied would join the cluster again.
         for unit in self._salt_units():
-            shell.run(["systemctl", "disable", "--quiet", unit])
-            shell.run(["systemctl", "kill", unit])  # `stop` would leave the jobs running (KillMode=process)
-            shell.run(["systemctl", "stop", unit], timeout=120)
+            systemctl.run("disable", "--quiet", unit)
+            systemctl.run("kill", unit)  # `stop` would leave the jobs running (KillMode=process)
+            systemctl.run("stop", unit, timeout=120)
         if not self._has_agent():
             return
-        shell.must(["systemctl", "start", "docker.service"], DOCKER_HINT, timeout=300)
+        systemctl.must("start", "docker.service", hint=DOCKER_HINT, timeout=300)
         if in_swarm(self.board):
-            shell.must(["docker", "swarm", "leave", "--force"], DOCKER_HINT, timeout=120, finish=True)
+            process.must(["docker", "swarm", "leave", "--force"], DOCKER_HINT, timeout=120, finish=True)
         if containers := self._app_containers():  # leaving has killed their supervisors
-            shell.must(["docker", "stop", *containers], DOCKER_HINT, timeout=600)
-        shell.run(["docker", "rm", "--force", "--volumes", consul_agent.CONTAINER], timeout=120)
+            process.must(["docker", "stop", *containers], DOCKER_HINT, timeout=600)
+        process.logged(["docker", "rm", "--force", "--volumes", consul_agent.CONTAINER], timeout=120)
 
     def _app_containers(self) -> list[str]:
-        result = self.board.shell.run(["docker", "ps", "--quiet", f"--filter=label={APP_LABEL}"])
-        return [] if result.code else result.output.split()
+        result = process.logged(["docker", "ps", "--quiet", f"--filter=label={APP_LABEL}"])
+        return [] if result.returncode else result.stdout.split()
 
     def _salt_units(self) -> list[str]:
         """Return the units of Salt that are running or enabled."""
@@ -247,7 +245,7 @@ class DeleteNodeData(Step[None]):
     def apply(self) -> None:
         if self.board.live:
             for unit in ("docker.socket", "docker.service", "containerd.service"):
-                self.board.shell.run(["systemctl", "stop", unit], timeout=180)
+                systemctl.run("stop", unit, timeout=180)
         _remove(self.board, self._paths())
 
     def _paths(self) -> list[str]:
@@ -277,11 +275,11 @@ class RemoveSalt(Step[None]):
     def apply(self) -> None:
         _remove(self.board, [mark.MINION])
         if self._has_packages():
-            apt.purge(self.board, SALT_PACKAGES)
+            apt.purge(SALT_PACKAGES)
         apply_all(self.board, self._hosts_files())
         _remove(self.board, self._paths())
         if self.board.live:
-            self.board.shell.run(["systemctl", "daemon-reload"], timeout=120)
+            systemctl.run("daemon-reload")
         _remove(self.board, [mark.PATH])
         for pattern in BOOTSTRAP_FOLDERS:
             for folder in map(self.board.path, self.board.glob(pattern)):
@@ -328,7 +326,7 @@ def _has_local_changes(board: Board) -> bool:
     git = ["git", "-c", "safe.directory=*", "-C", board.path(layout.FORMULA)]
     unpushed = ["rev-list", "HEAD", "--branches", "--not", "--remotes", "--tags"]
     queries = (["status", "--porcelain"], ["stash", "list"], unpushed)
-    return any(board.shell.run([*git, *query]).output.strip() for query in queries)
+    return any(process.logged([*git, *query]).stdout.strip() for query in queries)
 
 
 def _docker_roots(board: Board) -> tuple[str, str]:
@@ -347,14 +345,14 @@ def _content(board: Board, root: str, patterns: tuple[str, ...]) -> list[str]:
 def _require_no_mounts(board: Board, paths: list[str]) -> None:
     for path in paths:
         if mounted := mounts.inside(board.path(path)):
-            raise StepError(f"cannot delete {path}: {mounted[0]} is a mount point", "unmount it")
+            raise Failure(f"cannot delete {path}: {mounted[0]} is a mount point", "unmount it")
 
 
 def _remove(board: Board, paths: list[str]) -> None:
-    """Remove files and directory trees. Raise StepError first if one contains a mount, such as an NFS volume."""
+    """Remove files and directory trees. Raise Failure first if one contains a mount, such as an NFS volume."""
     _require_no_mounts(board, paths)
     for path in paths:
         try:
-            core_files.remove_tree(board.path(path))
+            files.remove_tree(board.path(path))
         except OSError as error:
-            raise StepError(f"cannot delete {path}: {error.strerror}", "see `dmesg` on the board") from None
+            raise Failure(f"cannot delete {path}: {error.strerror}", "see `dmesg` on the board") from None

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import json
-import subprocess
 import tempfile
 import time
 from pathlib import Path
 
-from omega.system import files
+from omega.system import files, process
 
 TIME_FORMAT = "%Y%m%d%H%M%SZ"
 # In seconds.
+OPENSSL_TIMEOUT = 300
 DAY = 86400
 VALIDITY = 365 * DAY  # Apple's systems refuse more than 825 days: support.apple.com/103769
 RENEW_BEFORE = 120 * DAY
@@ -39,13 +39,12 @@ subjectAltName = DNS:{name}
 """
 
 
-def openssl(*arguments: object, cwd: Path | None = None, stdin: str | None = None) -> str:
+def openssl(*arguments: object, cwd: Path | None = None, stdin: str = "") -> str:
     """Run openssl and return its output. Raise OSError if it fails."""
-    command = ["openssl", *map(str, arguments)]
-    process = subprocess.run(command, capture_output=True, text=True, check=False, cwd=cwd, input=stdin)
-    if process.returncode:
-        raise OSError(f"openssl {arguments[0]}: {' '.join(process.stderr.split())}")
-    return process.stdout
+    result = process.run(["openssl", *map(str, arguments)], OPENSSL_TIMEOUT, stdin, cwd=cwd)
+    if result.returncode:
+        raise OSError(f"openssl {arguments[0]}: {' '.join(result.stderr.split())}")
+    return result.stdout
 
 
 def issue(name: str, authority: Path, now: float) -> tuple[str, str]:

@@ -15,7 +15,6 @@ import contextlib
 import ipaddress
 import json
 import os
-import subprocess
 import sys
 import threading
 import time
@@ -27,7 +26,8 @@ from urllib.parse import urlsplit
 from omega.apps.model import naming
 from omega.apps.run import saved_routes
 from omega.ingress import certificates, mdns
-from omega.system import dockerd, files, layout, local_api, routes
+from omega.system import dockerd, files, layout, local_api, routes, systemctl
+from omega.system.errors import Failure
 
 DOCKER_SOCKET = "/var/run/docker.sock"
 RESOLVER_DIRECTORY = Path("/run/rpiomega-names")  # salt/names/resolver.sls
@@ -107,7 +107,7 @@ def update_resolver(names: dict[str, str]) -> None:
     """Make dnsmasq answer for {name: its address}, and keep their other record types from the upstream servers."""
     write(RESOLVER_DIRECTORY / "hosts", "".join(f"{names[name]} {name}\n" for name in sorted(names)), 0o644)
     write(RESOLVER_DIRECTORY / "servers", "".join(f"server=/{name}/\n" for name in sorted(names)), 0o644)
-    subprocess.run(["systemctl", "--no-block", "--quiet", "reload", "rpiomega-resolver"], check=False)
+    systemctl.run("--no-block", "reload", "rpiomega-resolver")
 
 
 @dataclass(frozen=True)
@@ -213,7 +213,7 @@ class NamesDaemon:
             try:
                 self.step(time.time())
                 last_problem = ""
-            except OSError as error:
+            except (OSError, Failure) as error:
                 if str(error) != last_problem:
                     last_problem = str(error)
                     print(f"cannot update the names: {error}", flush=True)

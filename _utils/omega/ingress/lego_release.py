@@ -60,7 +60,7 @@ def _version_of(program: str) -> tuple[int, ...]:
 
 
 def _download(mirror: str) -> None:
-    debian_name = apt.run("dpkg", "--print-architecture").stdout.strip()
+    debian_name = apt.architecture()
     architecture = ARCHITECTURES.get(debian_name)
     if not architecture:
         raise InstallError(f"no release of lego is pinned for {debian_name}", "install one as /usr/local/bin/lego")

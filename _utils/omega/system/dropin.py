@@ -11,15 +11,17 @@ import glob
 import os
 import re
 import tempfile
-from collections.abc import Callable
 from dataclasses import dataclass
+
+from omega.system import job, process, systemctl
+from omega.system.errors import Failure
 
 # List settings accumulate across files; an empty value resets the list (systemd.syntax(7)).
 _LISTS = {"NTP", "DNS", "Domains", "Wants", "After", "RequiresMountsFor", "AssertPathIsMountPoint"}
 _APT_NAME = re.compile(r"[A-Za-z0-9_-][A-Za-z0-9_.-]*")
 _NO_FILES = 'Dir::Etc::parts "/nonexistent";\nDir::Etc::main "/nonexistent";\n'
 
-Run = Callable[[list[str], dict[str, str]], tuple[int, str]]
+TIMEOUT = 60  # seconds
 
 
 @dataclass(frozen=True)
@@ -43,19 +45,18 @@ class OverriddenSetting:
         return f"remove {self.key} from {self.file}{', or move that file away' if '.d/' in self.file else ''}"
 
 
-def overrides(path: str, run: Run, root: str = "/") -> list[OverriddenSetting]:
+def overrides(path: str, root: str = "/") -> list[OverriddenSetting]:
     """
     Return the settings of a drop-in that are not in effect.
 
     :param path: the drop-in's absolute path; the result is empty if it does not exist or matches no entry of KINDS
-    :param run: takes (argv, env) and returns (exit code, output)
     :param root: the board's root directory
-    :raises ValueError: the program cannot read its configuration; the message is its last line of output
+    :raises Failure: the program cannot be run, or cannot read its configuration
     """
     for pattern, check in KINDS:
         match = re.search(pattern, path)
         if match and os.path.exists(_in_root(root, path)):
-            return check(path, match, run, root)
+            return check(path, match, root)
     return []
 
 
@@ -85,22 +86,19 @@ def settings(text: str) -> list[tuple[str, str]]:
     return assignments
 
 
-def _systemd_file(path: str, match: re.Match[str], run: Run, root: str) -> list[OverriddenSetting]:
+def _systemd_file(path: str, match: re.Match[str], root: str) -> list[OverriddenSetting]:
     """Check a file that `systemd-analyze cat-config` can resolve."""
     where = [] if root == "/" else [f"--root={root}"]
-    return _systemd(path, match[1], root, run(["systemd-analyze", *where, "cat-config", match[1]], {}))
+    return _systemd(path, match[1], root, _output("systemd-analyze", *where, "cat-config", match[1]))
 
 
-def _systemd_unit(path: str, match: re.Match[str], run: Run, root: str) -> list[OverriddenSetting]:
-    if root != "/" or not os.path.isdir("/run/systemd/system"):
-        return []  # `systemctl cat` asks the running systemd (sd_booted(3))
-    return _systemd(path, match[1], root, run(["systemctl", "cat", "--no-pager", match[1]], {}))
+def _systemd_unit(path: str, match: re.Match[str], root: str) -> list[OverriddenSetting]:
+    if root != "/" or not systemctl.is_booted():
+        return []  # `systemctl cat` asks the running systemd
+    return _systemd(path, match[1], root, _checked(systemctl.query("cat", "--no-pager", match[1])))
 
 
-def _systemd(path: str, target: str, root: str, result: tuple[int, str]) -> list[OverriddenSetting]:
-    code, output = result
-    if code:
-        raise ValueError(_last_line(output, code))
+def _systemd(path: str, target: str, root: str, output: str) -> list[OverriddenSetting]:
     # The output has a heading for each file, in load order. A comment inside a file may look like a heading.
     name = re.escape(os.path.basename(target))
     parts = re.split(rf"^# (/\S*/(?:{name}|[^/\s]+\.d/[^/\s]+\.conf))$", output, flags=re.MULTILINE)
@@ -139,16 +137,16 @@ def _check_setting(
 # -- apt ---------------------------------------------------------------------------------------------------
 
 
-def _apt(path: str, match: re.Match[str], run: Run, root: str) -> list[OverriddenSetting]:
+def _apt(path: str, match: re.Match[str], root: str) -> list[OverriddenSetting]:
     """
     Check with apt's own parser: first all files together, then each separately to find the override (apt.conf(5)).
     """
     base = f'Dir "{root}";\n' if root != "/" else ""
-    effective = _apt_dump(run, base)
-    empty = _apt_dump(run, _NO_FILES)
+    effective = _apt_dump(base)
+    empty = _apt_dump(_NO_FILES)
 
     def of_file(file: str) -> list[tuple[str, str]]:
-        return [item for item in _apt_dump(run, _NO_FILES, _in_root(root, file)) if item not in empty and item[1]]
+        return [item for item in _apt_dump(_NO_FILES, _in_root(root, file)) if item not in empty and item[1]]
 
     expected = of_file(path)
     result = []
@@ -164,14 +162,12 @@ def _apt(path: str, match: re.Match[str], run: Run, root: str) -> list[Overridde
     return result
 
 
-def _apt_dump(run: Run, config: str, file: str = "") -> list[tuple[str, str]]:
+def _apt_dump(config: str, file: str = "") -> list[tuple[str, str]]:
     with tempfile.NamedTemporaryFile("w", suffix=".conf") as handle:
         handle.write(config)
         handle.flush()
         options = ["-c", file] if file else []
-        code, output = run(["apt-config", *options, "dump"], {"APT_CONFIG": handle.name})
-    if code:
-        raise ValueError(_last_line(output, code))
+        output = _output("apt-config", *options, "dump", APT_CONFIG=handle.name)
     pairs = re.findall(r'^(\S+) "(.*)";$', output, re.MULTILINE)
     return [(key, value) for key, value in pairs if not key.startswith("CommandLine")]
 
@@ -187,7 +183,7 @@ def _apt_files(root: str) -> list[str]:
 # -- chrony ------------------------------------------------------------------------------------------------
 
 
-def _chrony(path: str, match: re.Match[str], run: Run, root: str) -> list[OverriddenSetting]:
+def _chrony(path: str, match: re.Match[str], root: str) -> list[OverriddenSetting]:
     """Check that chrony.conf includes the drop-in's directory (chrony.conf(5), sourcedir)."""
     folder = os.path.dirname(path)
     main = "/etc/chrony/chrony.conf"
@@ -198,9 +194,14 @@ def _chrony(path: str, match: re.Match[str], run: Run, root: str) -> list[Overri
     return [] if named else [OverriddenSetting(f"sourcedir {folder}", "set", "", main)]
 
 
-def _last_line(output: str, code: int) -> str:
-    lines = [line.strip() for line in output.splitlines() if line.strip()]
-    return lines[-1] if lines else f"exit code {code}, no output"
+def _output(*command: str, **variables: str) -> str:
+    return _checked(process.run(command, TIMEOUT, env={**job.environment(), **variables}))
+
+
+def _checked(result: process.Result) -> str:
+    if result.returncode:
+        raise Failure(result.error)
+    return result.stdout
 
 
 # (pattern of the drop-in's path, check).

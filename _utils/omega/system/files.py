@@ -11,13 +11,11 @@ import os
 import shutil
 import tempfile
 from collections.abc import Callable, Iterator
-from typing import IO, TYPE_CHECKING, Any, TypeVar, cast
+from typing import IO, Any, TypeVar, cast
 
 from omega.system import mounts
+from omega.system.errors import Failure
 from omega.system.polling import TimedOut, until
-
-if TYPE_CHECKING:
-    from omega.system.errors import Failure
 
 TEMPORARY = ".rpiomega"  # suffix of a file that is about to replace another
 DELETED = ".deleted"  # suffix of a tree that is being removed
@@ -118,6 +116,54 @@ def write(path: str, text: str, mode: int = 0o644, owner: str | os.PathLike[str]
             inherit_owner(file.fileno(), owner)
         os.fchmod(file.fileno(), mode)
     sync_folder(folder)
+
+
+def rewrite(path: str, text: str | bytes, mode: int | None = None, owner: tuple[int, int] | None = None) -> None:
+    """
+    Like `write`, for a file of the operating system or the owner, which may be a symlink, a bind mount or on FAT.
+
+    Without `mode` and `owner`, an existing file keeps its own; a new file gets 0644 and the current user.
+
+    :raises Failure: instead of OSError
+    """
+    data = text.encode("utf-8", "surrogateescape") if isinstance(text, str) else text
+    path = os.path.realpath(path)
+    try:
+        os.makedirs(os.path.dirname(path), mode=0o755, exist_ok=True)
+        with replacing(path, functools.partial(_rename_or_overwrite, data=data)) as file:
+            file.write(data)
+            _set_attributes(file.fileno(), path, mode, owner)
+        with contextlib.suppress(OSError):  # FAT and overlay folders may refuse
+            sync_folder(os.path.dirname(path))
+    except OSError as error:
+        cause = f"{path} cannot be written: {error.strerror}{_explain(error)}"
+        raise Failure(cause, "see `df -h` and `dmesg` on this node") from None
+
+
+def _set_attributes(handle: int, path: str, mode: int | None, owner: tuple[int, int] | None) -> None:
+    with contextlib.suppress(FileNotFoundError):
+        old = os.stat(path)
+        mode = old.st_mode & 0o7777 if mode is None else mode
+        owner = owner or (old.st_uid, old.st_gid)
+    try:
+        os.fchmod(handle, 0o644 if mode is None else mode)
+        os.fchown(handle, *owner or (os.geteuid(), os.getegid()))
+    except PermissionError:
+        if os.geteuid() != 0:  # else it is FAT, which has no owners and no modes
+            raise
+
+
+def _rename_or_overwrite(temporary: str, path: str, data: bytes) -> None:
+    try:
+        os.replace(temporary, path)
+    except OSError as error:
+        if error.errno != errno.EBUSY:
+            raise
+        # A bind mount (a container's /etc/hosts) cannot be renamed over, only rewritten.
+        with open(path, "r+b") as stream:
+            stream.write(data)
+            stream.truncate()
+            os.fsync(stream.fileno())
 
 
 def inherit_owner(path: str | os.PathLike[str] | int, folder: str | os.PathLike[str]) -> None:

@@ -21,7 +21,7 @@ import omega
 from omega.agent.job import NEXT
 from omega.agent.step import Step
 from omega.board.formula import package
-from omega.system import apt_rules, layout
+from omega.system import apt, layout
 from omega.system.process import last_line
 from rpiomega.errors import NodeError, Stopped
 from rpiomega.remote import boundary
@@ -68,9 +68,9 @@ def launcher(install: bool) -> str:
     variables = {
         "CACHED": f"{layout.AGENT_CACHE}/{package.digest(_sources())}",
         "INSTALL": "yes" if install else "no",
-        "ENVIRONMENT": " ".join(f"{name}={value}" for name, value in apt_rules.ENVIRONMENT.items()),
-        "DPKG": " ".join(apt_rules.DPKG),
-        "APT": " ".join(apt_rules.APT),
+        "ENVIRONMENT": " ".join(f"{name}={value}" for name, value in apt.ENVIRONMENT.items()),
+        "DPKG": " ".join(apt.DPKG),
+        "APT": " ".join(apt.APT),
         "NO_SUDO": NO_SUDO,
         "NO_PYTHON": NO_PYTHON,
         "NO_SPACE": NO_SPACE,

@@ -6,16 +6,12 @@ import os
 import shutil
 import subprocess
 import sys
-from unittest import mock
 
 import failing_engine
 import flat_repository
 import pytest
 from flat_repository import PACKAGES
 
-from omega.agent import shell
-from omega.agent.board import Board
-from omega.board import apt as node_apt
 from omega.system import apt, layout
 
 OLD, NEW = "5:28.4.0-1", "5:28.5.2-1"
@@ -162,21 +158,8 @@ def test_an_interrupted_dpkg_is_finished_before_package_states_run(repository, s
         assert real["dpkg.configured"]("x")["changes"] == {}
 
 
-def repair_as_bootstrap(_states):
-    own_root = {name: os.environ[name] for name in ("APT_CONFIG", "DPKG_ADMINDIR", "DPKG_ROOT")}
-    with mock.patch.dict(shell.ENVIRONMENT, own_root):
-        node_apt.make_ready(Board())
-
-
-def repair_as_state(states):
-    with states() as loaded:
-        done = loaded["dpkg.configured"]("x")
-    assert done["result"] is True, done
-
-
-@pytest.mark.parametrize("repair", [repair_as_bootstrap, repair_as_state])
 @pytest.mark.parametrize("offered", [OLD, NEW])
-def test_a_package_that_was_being_unpacked_is_installed_again(repository, states, tmp_path, repair, offered):
+def test_a_package_that_was_being_unpacked_is_installed_again(repository, states, tmp_path, offered):
     """dpkg's journal is empty, as after a repair that has itself been interrupted."""
     repository.offer(OLD)
     update()
@@ -184,7 +167,9 @@ def test_a_package_that_was_being_unpacked_is_installed_again(repository, states
     (tmp_path / "dpkg/status").write_text(
         f"Package: docker-ce\nStatus: install reinstreq half-installed\nArchitecture: all\nVersion: {OLD}\n"
     )
-    repair(states)
+    with states() as loaded:
+        done = loaded["dpkg.configured"]("x")
+    assert done["result"] is True, done
     assert subprocess.check_output(["dpkg", "--audit"], text=True) == ""
     assert installed() == {"docker-ce": offered, "containerd.io": offered}
 
@@ -209,17 +194,17 @@ def other_dpkg(repository, tmp_path):
 
 
 def test_a_running_dpkg_is_not_treated_as_interrupted(states, tmp_path, monkeypatch, other_dpkg):
-    really = apt.run
+    really = apt._finish
     calls = []
 
-    def run(*command):
-        done = really(*command)
+    def run(*command, **options):
+        done = really(*command, **options)
         if not calls:
             other_dpkg.communicate()
         calls.append(command)
         return done
 
-    monkeypatch.setattr(apt, "run", run)
+    monkeypatch.setattr(apt, "_finish", run)
     with states() as real, states(test=True) as ahead:
         predicted = ahead["dpkg.configured"]("x")
         assert (predicted["result"], predicted["changes"]) == (True, {})
@@ -302,18 +287,18 @@ def test_another_apt_is_waited_for_before_packages_are_fetched_and_installed(
 ):
     repository.offer(OLD)
     update()
-    downloads, run, refused = Downloads(tmp_path), apt.run, []
+    downloads, run, refused = Downloads(tmp_path), apt._finish, []
 
-    def watched(*command):
-        done = run(*command)
-        if "Could not get lock" in done.stderr:
+    def watched(*command, **options):
+        done = run(*command, **options)
+        if "Could not get lock" in done.stdout:
             refused.append("--download-only" in command)
             downloads.file.close()
         elif "--download-only" in command:
             downloads.take()
         return done
 
-    monkeypatch.setattr(apt, "run", watched)
+    monkeypatch.setattr(apt, "_finish", watched)
     downloads.take()
     done = install()
     assert done["result"] is True, done

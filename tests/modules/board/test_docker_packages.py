@@ -7,7 +7,7 @@ import pytest
 from omega.board.docker import packages
 from omega.board.docker import service as docker_service
 from omega.board.docker.packages import PackagePlan, choose_version, matches, plan
-from omega.system import apt, layout
+from omega.system import apt, layout, systemctl
 from omega.system.apt import AptError
 
 VENDOR = ["docker-ce", "docker-ce-cli", "containerd.io"]
@@ -122,18 +122,19 @@ def hanging(tmp_path, monkeypatch):
     monkeypatch.setattr(layout, "DEFAULT_DOCKER_ROOT", str(tmp_path))
     for module in (apt, docker_service):
         monkeypatch.setattr(module, "TIMEOUT", 0.2)
+    monkeypatch.setattr(systemctl, "QUERY_TIMEOUT", 0.2)
 
 
 @pytest.mark.usefixtures("hanging")
 def test_a_hung_program_is_reported():
     with pytest.raises(apt.AptError, match="`dpkg-query` timed out after 0.2 s"):
         packages.query(["docker-ce"])
-    with pytest.raises(apt.AptError, match="`apt-get` timed out after 0.2 s"):
+    with pytest.raises(apt.AptError, match="`apt-get .*` did not end within"):
         packages.download(PackagePlan({"docker-ce": ""}))
-    assert "`apt-get` timed out" in packages.execute(PackagePlan({"docker-ce": ""}))
+    assert "did not end within" in packages.execute(PackagePlan({"docker-ce": ""}))
     assert "`apt-mark` timed out" in packages.apply_holds(PackagePlan(hold=["docker-ce"]))
     service = docker_service.DockerUnit()
-    assert "`systemctl` timed out after 0.2 s" in service.restart()
+    assert "`systemctl restart docker.service` did not end" in service.restart()
     assert service.active() is False
 
 

@@ -162,52 +162,52 @@ def test_a_checkout_cloned_by_hand_is_kept_beside_the_link(bootstrap, follow, pe
 
 
 def test_a_plain_checkout_with_work_of_the_owner_stays(bootstrap, person, srv):
-    from omega.agent.errors import StepError
+    from omega.system.errors import Failure
 
     tree = srv / "formula"
     subprocess.run(["git", "clone", "-q", "--branch", "main", person.url, str(tree)], check=True)
     (tree / "salt/top.sls").write_text("mine")
     person.commit({"salt/brought.txt": "1"})
-    with pytest.raises(StepError, match="uncommitted changes"):
+    with pytest.raises(Failure, match="uncommitted changes"):
         bootstrap()
     assert (tree / "salt/top.sls").read_text() == "mine"
     assert not tree.is_symlink()
 
 
 def test_the_first_checkout_is_the_branch_or_the_tag_of_the_remote(bootstrap, person, srv):
-    from omega.agent.errors import StepError
+    from omega.system.errors import Failure
 
     first = person.git("rev-parse", "HEAD")
     person.git("tag", "-m", "v1", "v1")
     person.git("push", "-q", person.url, "v1")
     person.commit({"salt/new.txt": "new"})
-    with pytest.raises(StepError, match="no branch or tag none"):
+    with pytest.raises(Failure, match="no branch or tag none"):
         bootstrap(remote=person.url, branch="none")
     bootstrap(remote=person.url, branch="v1")
     assert head(srv / "formula") == first
 
 
 def test_the_first_checkout_of_a_remote_needs_a_signature_where_the_site_names_signers(bootstrap, person, srv):
-    from omega.agent.errors import StepError
+    from omega.system.errors import Failure
 
     signer = "owner ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIJ2Gm5dT9hQyGvEwqYq3rCkYhGfM0GQ2vO7nC8x1uYpE"
-    with pytest.raises(StepError, match="allowed signer"):
+    with pytest.raises(Failure, match="allowed signer"):
         bootstrap(remote=person.url, signers=[signer])
     assert not (srv / "formula").exists()
 
 
 def test_a_bootstrapped_commit_is_not_a_local_change(bootstrap, person, srv, monkeypatch):
     """Amended on the workstation it is in no branch any more; a full card had stopped the step after the fetch."""
-    from omega.agent.errors import StepError
     from omega.board.formula.releases import Releases
+    from omega.system.errors import Failure
 
     bootstrap()
     person.commit({"salt/new.txt": "new"})
     bootstrap()
     person.git("commit", "-q", "--amend", "-m", "other")
     with monkeypatch.context() as full:
-        full.setattr(Releases, "check_out", lambda *_: (_ for _ in ()).throw(StepError("no space", "")))
-        with pytest.raises(StepError, match="no space"):
+        full.setattr(Releases, "check_out", lambda *_: (_ for _ in ()).throw(Failure("no space", "")))
+        with pytest.raises(Failure, match="no space"):
             bootstrap()
     assert bootstrap() == head(srv / "formula")
 

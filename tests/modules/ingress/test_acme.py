@@ -22,10 +22,10 @@ from cryptography import x509
 
 from omega.agent.board import Board
 from omega.agent.call import Call
-from omega.agent.errors import StepError
 from omega.ingress import acme, certificate, lego_release
 from omega.ingress.lego import AcmeError, AcmeSettings
 from omega.system import files, layout, polling
+from omega.system.errors import Failure
 
 pytestmark = pytest.mark.cluster
 HOST = "127.62.0.1"  # an address of its own, because a resolver needs port 53
@@ -175,7 +175,7 @@ def test_only_the_masters_own_certificate_counts_as_served(secrets, pebble, tmp_
     monkeypatch.setattr(certificate, "RELOAD_TIMEOUT", 0)
     step = Call.of(certificate.await_certificate, DOMAIN, HOST).on(Board(str(tmp_path)))
     with serving(ingress):
-        with pytest.raises(StepError):
+        with pytest.raises(Failure):
             step.result()
         context.load_cert_chain(acme.certificate_file(secrets, DOMAIN))
         assert "issuer" in step.result()  # served, but nobody trusts Pebble

@@ -3,16 +3,17 @@
 import json
 from dataclasses import replace
 from types import SimpleNamespace
+from unittest import mock
 
 import pytest
 
 from omega.agent import api
 from omega.agent.board import Board
-from omega.agent.errors import StepError
-from omega.agent.shell import ShellResult
 from omega.apps.run import remount, requirements
 from omega.backup.usb_disk import MountUsbDisk, UsbDisk, list_usb_disks, parse_disks
 from omega.repository import backup_disk
+from omega.system import process
+from omega.system.errors import Failure
 from rpiomega.errors import Refused
 from rpiomega.setup import backup_disk as action
 from rpiomega.setup.backup_disk import choose_disk, passed_over
@@ -80,21 +81,20 @@ def test_no_disk_is_guessed(disks, kind):
 def list_passport(root, blkid_code, **columns):
     """Run `list_usb_disks` on a board whose blkid prints nothing."""
     listed = json.dumps({"blockdevices": [passport(**columns)]})
-    results = {"lsblk": ShellResult(0, listed), "blkid": ShellResult(blkid_code, "")}
-    board = Board(str(root))
-    board.shell.run = lambda argv, **_: results[argv[0]]
-    return list_usb_disks(board)
+    results = {"lsblk": process.Result(0, listed), "blkid": process.Result(blkid_code, "")}
+    with mock.patch.object(process, "logged", lambda argv, **_: results[argv[0]]):
+        return list_usb_disks(Board(str(root)))
 
 
 def test_only_a_disk_that_was_read_counts_as_blank(tmp_path):
     """The owner is told how to erase a blank disk."""
     nothing_found = 2
     two_signatures = 8
-    with pytest.raises(StepError):
+    with pytest.raises(Failure):
         list_passport(tmp_path, nothing_found)
     (tmp_path / "dev").mkdir()
     (tmp_path / "dev/sda2").touch()
-    with pytest.raises(StepError):
+    with pytest.raises(Failure):
         list_passport(tmp_path, two_signatures)
     assert [disk.file_system for disk in list_passport(tmp_path, nothing_found)] == [""]
 
@@ -152,14 +152,14 @@ def step(tmp_path, fstab):
 @pytest.mark.parametrize("entry", ["UUID=other /mnt/usb ext4 defaults", "UUID=64A5-F009 /srv/media exfat noauto"])
 def test_another_entry_for_the_disk_or_its_place_is_refused(step, fstab, entry):
     fstab.write_text(f"{FSTAB}\n{entry}\n")
-    with pytest.raises(StepError):
+    with pytest.raises(Failure):
         step.check()
 
 
 def test_no_file_is_hidden_under_the_mount(step, tmp_path):
     assert step.check()
     (tmp_path / "mnt/usb/photos").mkdir(parents=True)
-    with pytest.raises(StepError):
+    with pytest.raises(Failure):
         step.check()
 
 
@@ -171,7 +171,7 @@ def test_a_failed_mount_leaves_fstab_as_it_was(step, fstab, monkeypatch):
         raise remount.MountError("failed", "wrong fs type")
 
     monkeypatch.setattr(remount, "mount", fail)
-    with pytest.raises(StepError):
+    with pytest.raises(Failure):
         step.apply()
     assert seen[:-1] == FSTAB.splitlines()
     assert seen[-1].split()[:3] == ["UUID=64A5-F009", "/mnt/usb", "exfat"]
@@ -187,7 +187,7 @@ class Machine:
         self.busy = set()
         self.has_autofs = True
         self.unit = {"CanStart": "no", "ActiveState": "inactive"}
-        board.shell.run = self.run
+        monkeypatch.setattr(process, "logged", self.run)
         board.units = lambda names, _properties: dict.fromkeys(names, self.unit)
         monkeypatch.setattr(remount, "mount", self.mounted.add)
         monkeypatch.setattr(backup_disk, "mount_problem", self.access)
@@ -201,8 +201,8 @@ class Machine:
         elif argv == ["systemctl", "start", "mnt-usb.automount"] and "/mnt/usb" not in self.mounted:
             self.unit["ActiveState"] = "active"
         else:
-            return ShellResult(1, "refused")
-        return ShellResult(0, "")
+            return process.Result(1, "refused")
+        return process.Result(0, "")
 
     def access(self, _path="/mnt/usb"):
         """Return why the disk is not there, or ""."""
@@ -246,7 +246,7 @@ def test_the_desktops_mount_is_released_unless_it_is_busy(step, machine, fstab):
     step.desktop_mounts = (MEDIA,)
     machine.mounted.add(MEDIA)
     machine.busy.add(MEDIA)
-    with pytest.raises(StepError):
+    with pytest.raises(Failure):
         step.apply()
     assert (machine.mounted, fstab.read_text()) == ({MEDIA}, FSTAB)
     machine.busy.clear()

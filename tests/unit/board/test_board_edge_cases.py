@@ -7,14 +7,13 @@ import yaml
 
 from omega.agent import api
 from omega.agent.board import Board
-from omega.agent.errors import StepError
-from omega.agent.shell import ShellResult
 from omega.board import service
 from omega.board.salt import salt_pip, saltkeys
 from omega.board.salt.inventory import SUMS, ServedFile, known_sums, missing_files
 from omega.board.salt.minion import Minion
 from omega.health.facts.cluster import _node, read_cluster_status
-from omega.system import layout
+from omega.system import layout, process, systemctl
+from omega.system.errors import Failure
 
 
 @pytest.fixture
@@ -70,9 +69,10 @@ def test_a_unit_that_does_not_start_is_reported_with_the_cause_from_its_journal(
         "Failed to start salt-minion.service - Salt minion.",
         "salt-minion.service: Consumed 9.1s CPU time, 70M memory peak.",
     ]
-    monkeypatch.setattr(board.shell, "must", lambda *_: None)
-    monkeypatch.setattr(board.shell, "run", lambda *_, **__: ShellResult(1, "\n".join(journal)))
-    with pytest.raises(StepError) as error:
+    monkeypatch.setattr(systemctl, "show", lambda name: systemctl.Unit(name, False, True, False, []))
+    monkeypatch.setattr(process, "logged", lambda *_, **__: process.Result(1, "Job failed"))
+    monkeypatch.setattr(process, "run", lambda *_, **__: process.Result(0, "\n".join(journal)))
+    with pytest.raises(Failure) as error:
         service.ensure(board, "salt-minion.service")
     assert cause in error.value.message
 

@@ -5,11 +5,10 @@ import salt.utils.crypt
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 
-from omega.agent import files
 from omega.agent.board import Board
-from omega.agent.shell import ShellResult
 from omega.board.salt import keys, saltkeys
 from omega.board.salt.eviction import BlockNode
+from omega.system import files, process
 
 
 def test_salt_fingerprint_is_salts_own(tmp_path):
@@ -37,7 +36,7 @@ def test_a_key_that_is_pending_again_is_accepted_again(tmp_path, monkeypatch):
         if len(calls) == 1:
             waiting.write_text(pem)
 
-    monkeypatch.setattr(board.shell, "must", salt_key)
+    monkeypatch.setattr(process, "must", salt_key)
     step = keys.AcceptKeys(fingerprints={"pi2": saltkeys.fingerprint(pem)}).on(board)
     assert step.check()
     step.apply()
@@ -48,7 +47,7 @@ def test_a_key_that_is_pending_again_is_accepted_again(tmp_path, monkeypatch):
 def test_the_key_of_an_evicted_node_is_not_accepted(tmp_path):
     pem, board = "-----BEGIN PUBLIC KEY-----\nQUJD\n-----END PUBLIC KEY-----\n", Board(str(tmp_path))
     for name in ("pi2", "pi3"):
-        files.write(board.path(f"/etc/salt/pki/master/minions_pre/{name}"), pem)
+        files.rewrite(board.path(f"/etc/salt/pki/master/minions_pre/{name}"), pem)
     BlockNode("pi2").on(board).apply()
     step = keys.AcceptKeys(dict.fromkeys(["pi2", "pi3"], saltkeys.fingerprint(pem))).on(board)
     assert (step._pending(), step.result()) == (["pi3"], ["pi2"])
@@ -64,7 +63,7 @@ SITE = {"pi1": "10.0.0.1", "pi2": "10.0.0.2", "pi3": "10.0.0.3"}
 
 def connections(peers):
     """What `ss` prints of a master to which these are connected."""
-    return ShellResult(0, "".join(f"0      0      10.0.0.1:4505    {peer}:51260 \n" for peer in peers))
+    return process.Result(0, "".join(f"0      0      10.0.0.1:4505    {peer}:51260 \n" for peer in peers))
 
 
 @pytest.mark.parametrize(
@@ -80,6 +79,6 @@ def connections(peers):
 def test_a_minion_responds_if_it_is_connected_and_answers_a_ping(monkeypatch, peers, pings, unresponsive):
     board = Board()
     monkeypatch.setattr(
-        board.shell, "run", lambda argv, **_: connections(peers) if argv[0] == "ss" else ShellResult(0, pings)
+        process, "logged", lambda argv, **_: connections(peers) if argv[0] == "ss" else process.Result(0, pings)
     )
     assert keys.wait_for_minions(board, SITE, list(SITE), 0) == unresponsive

@@ -10,14 +10,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from omega.agent.board import Board
-from omega.agent.errors import StepError
-from omega.agent.shell import Shell, ShellResult
 from omega.board import sshd as sshd_step
 from omega.board.locale import Locale, edit_default, edit_gen
 from omega.board.machineid import MachineId
 from omega.board.sshd import Sshd
 from omega.board.swap import Swap, edit_fstab
 from omega.board.timezone import Timezone
+from omega.system import process
+from omega.system.errors import Failure
 
 COMMON = {
     "etc/machine-id": "0123456789abcdef0123456789abcdef\n",
@@ -103,7 +103,7 @@ def test_time_zone(tree):
 
 
 def test_a_time_zone_that_does_not_exist_is_refused_before_anything_changes(tree):
-    with pytest.raises(StepError, match="Europe/Berlln"):
+    with pytest.raises(Failure, match="Europe/Berlln"):
         Timezone(timezone="Europe/Berlln").on(tree).check()
 
 
@@ -173,7 +173,7 @@ def test_without_a_zram_manager_only_disk_swap_is_removed(tmp_path):
 def test_password_logins_are_disabled_only_after_a_verified_key_login(tree):
     step = Sshd(passwords="off", proven=False).on(tree)
     assert step.check()
-    with pytest.raises(StepError, match="could not be verified"):
+    with pytest.raises(Failure, match="could not be verified"):
         step.apply()
     assert not tree.exists("/etc/ssh/sshd_config.d/10-rpiomega.conf")
     settle(Sshd, tree, passwords="off", proven=True)
@@ -194,7 +194,7 @@ def dropbear(request, tmp_path):
 
 def test_password_logins_of_dropbear_are_refused_before_anything_is_written(dropbear):
     before = contents(dropbear.root)
-    with pytest.raises(StepError, match="Dropbear"):
+    with pytest.raises(Failure, match="Dropbear"):
         settle(Sshd, dropbear, passwords="off", proven=True)
     assert contents(dropbear.root) == before
 
@@ -221,25 +221,23 @@ def test_interrupted_sshd_reload_is_repeated(tmp_path, monkeypatch):
 def test_an_overridden_sshd_setting_is_reported(tmp_path, monkeypatch, value):
     tree = plant(tmp_path, "trixie")
     settle(Sshd, tree, passwords="off", proven=True)
-    effective = ShellResult(0, f"passwordauthentication {value}\nkbdinteractiveauthentication no\n")
-    monkeypatch.setattr(tree.shell, "run", lambda argv, **_: effective)
+    effective = process.Result(0, f"passwordauthentication {value}\nkbdinteractiveauthentication no\n")
+    monkeypatch.setattr(process, "logged", lambda argv, **_: effective)
     monkeypatch.setattr(tree, "path", lambda absolute: f"{tmp_path}{absolute}")
     monkeypatch.setattr(tree, "root", "/")
-    with pytest.raises(StepError, match="PasswordAuthentication") if value == "yes" else contextlib.nullcontext():
+    with pytest.raises(Failure, match="PasswordAuthentication") if value == "yes" else contextlib.nullcontext():
         assert not Sshd("off").on(tree).check()
 
 
 @pytest.mark.parametrize(("match", "warnings"), [("User pi", 1), ("Address 192.168.1.0/24", 1), ("User guest", 0)])
 def test_a_match_block_that_keeps_our_password_login_is_reported(tmp_path, monkeypatch, sshd, match, warnings):
-    tree, run = plant(tmp_path / "board", "trixie"), Shell.run
+    tree, run = plant(tmp_path / "board", "trixie"), process.logged
     settle(Sshd, tree, passwords="off", proven=True)
     config = tmp_path / "config"
     config.write_text(
         f"{sshd_step.TEXT}{(sshd.folder / 'sshd_config').read_text()}Match {match}\nPasswordAuthentication yes\n"
     )
-    monkeypatch.setattr(
-        tree.shell, "run", lambda argv, **_: run(tree.shell, ["/usr/sbin/sshd", "-f", str(config), *argv[1:]])
-    )
+    monkeypatch.setattr(process, "logged", lambda argv, **_: run(["/usr/sbin/sshd", "-f", str(config), *argv[1:]]))
     monkeypatch.setattr(tree, "path", lambda absolute: f"{tmp_path}/board{absolute}")
     monkeypatch.setattr(tree, "root", "/")
     monkeypatch.setattr(sshd_step.links, "ssh_connection", lambda: ["192.168.1.5", "1", "192.168.1.10", "22"])
@@ -276,7 +274,7 @@ def test_a_board_always_has_host_keys_during_regeneration(tmp_path, monkeypatch)
     (Path(tree.path("/etc/ssh")) / "ssh_host_dsa_key").write_text("of a kind that is made no more")
     before, step = keys(), MachineId(host_keys="rpiomega-3").on(tree)
     with monkeypatch.context() as once:
-        once.setattr(step.board.shell, "run", lambda *arguments, **options: 1 / 0)
+        once.setattr(process, "logged", lambda *arguments, **options: 1 / 0)
         with pytest.raises(ZeroDivisionError):
             step.apply()
     assert keys() == before
@@ -292,7 +290,7 @@ def test_a_board_always_has_host_keys_during_regeneration(tmp_path, monkeypatch)
 def test_a_swarm_member_keeps_its_identity_by_default(tree):
     os.makedirs(tree.path("/var/lib/docker/swarm"))
     Path(tree.path("/var/lib/docker/swarm/docker-state.json")).touch()
-    with pytest.raises(StepError, match="a member of a swarm"):
+    with pytest.raises(Failure, match="a member of a swarm"):
         MachineId(machine_id="rpiomega-3").on(tree).check()
     assert MachineId(machine_id="rpiomega-3", force=True).on(tree).check()
 

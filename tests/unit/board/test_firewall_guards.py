@@ -9,7 +9,7 @@ import yaml
 from omega.agent.board import Board
 from omega.board.network.firewall import AdmitNodes
 from omega.cluster.membership import Membership
-from omega.system import layout
+from omega.system import layout, process
 from rpiomega.setup.preflight import refusals
 from rpiomega.site import checks
 from rpiomega.site.firewall import CLUSTER_PORTS, Firewall
@@ -94,7 +94,7 @@ def test_the_workstation_knows_the_formulas_cluster_ports():
 
 def test_the_bootstrap_adds_only_missing_addresses_and_only_to_an_existing_ruleset(tmp_path, monkeypatch):
     board, commands = Board(str(tmp_path)), []
-    monkeypatch.setattr(board.shell, "run", commands.append)
+    monkeypatch.setattr(process, "logged", commands.append)
     step = AdmitNodes(["10.0.0.1", "10.0.0.11"]).on(board)
     assert not step.check()
     ruleset = tmp_path / layout.FIREWALL_RULESET.lstrip("/")

@@ -5,15 +5,16 @@ import json
 import os
 import stat
 
+import fake_programs
 import pytest
 
 from omega.agent.board import Board
-from omega.agent.errors import StepError
-from omega.agent.shell import ShellResult
 from omega.board import service
 from omega.board.network import dhcpcd, guard, links, networkd, secret_files, static_address, wifi
 from omega.board.network.stack import InterfaceConfig, WifiSettings, ip_version, is_replaced
 from omega.board.salt import minion
+from omega.system import process
+from omega.system.errors import Failure
 
 WIRED = InterfaceConfig("eth0", "192.168.1.10", 24, "192.168.1.1", ("192.168.1.1",))
 
@@ -37,7 +38,7 @@ def test_only_plain_interfaces_are_configured(tmp_path, uevent, arphrd, master, 
     (folder / "type").write_text(f"{arphrd}\n")
     if master:
         (folder / "master").symlink_to(f"../{master}")
-    with pytest.raises(StepError, match=reason) if reason else contextlib.nullcontext():
+    with pytest.raises(Failure, match=reason) if reason else contextlib.nullcontext():
         links.check_supported(Board(str(tmp_path)), "eth0")
 
 
@@ -128,33 +129,36 @@ def test_radio_reports_the_device_state_on_timeout(tmp_path, capsys):
 class Tools(Board):
     """A board with some commands, whose NetworkManager answers with the `state` of a device."""
 
-    def __init__(self, root, *commands, state="20 (unavailable)"):
+    def __init__(self, monkeypatch, root, *commands, state="20 (unavailable)"):
         super().__init__(root)
         self.commands = commands
-        self.shell.run = lambda *words, **options: ShellResult(0, f"{state}\n")
+        fake_programs.replace(monkeypatch, lambda *words, **options: process.Result(0, f"{state}\n"))
 
     def has(self, command):
         return command in self.commands
 
 
-def test_the_radio_is_switched_on_in_networkmanager_too(tmp_path):
+def test_the_radio_is_switched_on_in_networkmanager_too(tmp_path, monkeypatch):
     config = InterfaceConfig(
         "wlan0", "192.168.1.10", 24, "192.168.1.1", (), True, WifiSettings("home", "ab" * 32, "GB")
     )
-    found = [" ".join(argv) for argv in wifi.country_commands(Tools(str(tmp_path), "raspi-config", "nmcli"), config)]
+    found = [
+        " ".join(argv)
+        for argv in wifi.country_commands(Tools(monkeypatch, str(tmp_path), "raspi-config", "nmcli"), config)
+    ]
     assert found == [
         "-raspi-config nonint do_wifi_country GB",
         "nmcli radio wifi on",
         "/usr/bin/python3 -I /var/lib/rpiomega/network/guard.py radio wlan0",
     ]
-    assert wifi.country_commands(Tools(str(tmp_path), "raspi-config", "nmcli"), WIRED) == []
+    assert wifi.country_commands(Tools(monkeypatch, str(tmp_path), "raspi-config", "nmcli"), WIRED) == []
 
 
-def test_unmanaged_radio_is_not_enabled_through_networkmanager(tmp_path):
+def test_unmanaged_radio_is_not_enabled_through_networkmanager(tmp_path, monkeypatch):
     config = InterfaceConfig(
         "wlan0", "192.168.1.10", 24, "192.168.1.1", (), True, WifiSettings("home", "ab" * 32, "GB")
     )
-    board = Tools(str(tmp_path), "rfkill", "nmcli", state="10 (unmanaged)")
+    board = Tools(monkeypatch, str(tmp_path), "rfkill", "nmcli", state="10 (unmanaged)")
     assert wifi.country_commands(board, config) == [["rfkill", "unblock", "wifi"]]
 
 
@@ -164,7 +168,6 @@ class Unit(Board):
     def __init__(self, enabled, running):
         super().__init__()
         self.enabled, self.running = enabled, running
-        self.shell.run = self.run
 
     def has(self, command):
         return False
@@ -174,12 +177,12 @@ class Unit(Board):
             verb = argv[1]
             if verb.startswith("is-"):
                 yes = self.running if verb == "is-active" else self.enabled
-                return ShellResult(0 if yes else 1, f"{'enabled' if yes else 'disabled'}\n")
+                return process.Result(0 if yes else 1, f"{'enabled' if yes else 'disabled'}\n")
             if verb in ("enable", "disable"):
                 self.enabled = verb == "enable"
             if verb in ("restart", "stop") or "--now" in argv:
                 self.running = verb == "restart"
-        return ShellResult(0, "")
+        return process.Result(0, "")
 
 
 @pytest.mark.parametrize("stack", [networkd.Networkd, dhcpcd.Dhcpcd])
@@ -189,6 +192,7 @@ def test_rollback_restores_the_wpa_supplicant_unit(monkeypatch, stack, enabled, 
     monkeypatch.setattr(links, "wireless", lambda interface: True)
     monkeypatch.setattr(stack, "owns", lambda self: True)
     board = Unit(enabled, running)
+    fake_programs.replace(monkeypatch, board.run)
     changed = stack(board, "wlan0")
     activate = changed.activate(
         InterfaceConfig("wlan0", "192.168.1.10", 24, "192.168.1.1", (), True, WifiSettings("home", "ab" * 32))
@@ -206,11 +210,11 @@ def test_rollback_restores_the_wpa_supplicant_unit(monkeypatch, stack, enabled, 
     assert (board.enabled, board.running) == (enabled, enabled)
 
 
-def test_a_name_server_line_without_an_address_is_kept(tmp_path):
+def test_a_name_server_line_without_an_address_is_kept(tmp_path, monkeypatch):
     (tmp_path / "etc").mkdir()
     (tmp_path / "etc/resolv.conf").write_text("nameserver \nnameserver 192.168.1.3\n")
     board = Board(str(tmp_path))
-    board.shell.run = lambda *words, **options: ShellResult(3, "inactive\n")
+    fake_programs.replace(monkeypatch, lambda *words, **options: process.Result(3, "inactive\n"))
     *_, file = networkd.resolver(board, ("9.9.9.9",))
     assert file.text.splitlines()[1:] == ["nameserver ", "nameserver 9.9.9.9"]
 

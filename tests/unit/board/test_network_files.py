@@ -7,10 +7,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from omega.agent.board import Board
-from omega.agent.errors import StepError
 from omega.board.network import dhcpcd, supplicant
 from omega.board.network.secret_files import SecretFile, redact
 from omega.board.network.stack import InterfaceConfig, WifiSettings
+from omega.system.errors import Failure
 
 text = st.text(st.characters(exclude_categories=("Cs",), exclude_characters="\r\x0b\x0c\x1c\x1d\x1e\x85\u2028\u2029"))
 
@@ -115,7 +115,7 @@ def test_the_owners_networks_stay_in_wpa_supplicants_file(written):
 
 
 def test_a_network_with_another_kind_of_key_is_refused():
-    with pytest.raises(StepError, match="p: key_mgmt=WPA-EAP"):
+    with pytest.raises(Failure, match="p: key_mgmt=WPA-EAP"):
         supplicant.edit('network={\n ssid="home"\n key_mgmt=WPA-EAP\n}\n', "p", WifiSettings("home", "ab" * 32))
 
 

@@ -9,10 +9,10 @@ from types import SimpleNamespace
 import pytest
 
 from omega.agent.board import Board
-from omega.agent.errors import StepError
 from omega.agent.step import Diff
 from omega.board.network import guard, links, rollback, static_address
 from omega.board.network.stack import InterfaceConfig
+from omega.system.errors import Failure
 
 WIRED = InterfaceConfig("eth0", "192.168.1.10", 24, "192.168.1.1", ("192.168.1.1",))
 
@@ -79,7 +79,7 @@ def test_a_change_is_confirmed_only_after_it_has_started(unfinished, monkeypatch
     """Where the address stays, the workstation may be back before that."""
     confirm = static_address.NetworkConfirm("t").on(Board())
     monkeypatch.setattr(static_address, "ACTIVATION_TIMEOUT", 0)
-    with pytest.raises(StepError, match="was not started"):
+    with pytest.raises(Failure, match="was not started"):
         confirm.apply()
     assert (unfinished / "pending.json").exists()
     monkeypatch.setattr(static_address, "ACTIVATION_TIMEOUT", 20)
@@ -103,7 +103,7 @@ def test_a_change_without_default_route_or_with_a_lease_stays_armed(unfinished, 
     monkeypatch.setattr(links, "default_routes", lambda board: routes)
     _have(monkeypatch, links.Address(WIRED.address, 24, False), *leases)
     guard.main("activate", str(unfinished))
-    with pytest.raises(StepError, match=named):
+    with pytest.raises(Failure, match=named):
         static_address.NetworkConfirm("t").on(Board()).apply()
     assert (unfinished / "pending.json").exists()
 
@@ -115,7 +115,7 @@ def test_a_prefix_that_the_dhcp_server_does_not_give_is_refused(tmp_path, monkey
     step._prepare = lambda: None
     step._probe = lambda config, **options: {WIRED.gateway: "00:00:00:00:00:01"}
     _have(monkeypatch, links.Address(address, 16, True))
-    with pytest.raises(StepError, match="/16.*/24"):
+    with pytest.raises(Failure, match="/16.*/24"):
         step.check()
     _have(monkeypatch, links.Address(address, 16, False))
     assert step.check()

@@ -8,9 +8,9 @@ import pytest
 import yaml
 
 from omega.agent.board import Board
-from omega.agent.errors import StepError
 from omega.board.network import netplan, netplan_check, netplan_edit
 from omega.board.network.stack import InterfaceConfig, WifiSettings
+from omega.system.errors import Failure
 
 pytestmark = pytest.mark.skipif(not shutil.which("netplan"), reason="netplan.io is not installed")
 WIRED = InterfaceConfig("eth0", "192.168.1.10", 24, "192.168.1.1", ("192.168.1.1",))
@@ -152,7 +152,7 @@ def test_the_sites_wifi_stays_when_it_is_taken_out_of_the_site_file(radio):
 def test_an_access_point_with_a_certificate_is_refused_before_it_is_lost(radio):
     points = "access-points: {home: {auth: {key-management: eap, method: peap, identity: me, password: x}}}"
     radio.write("50.yaml", definition("wlan0", points, kind="wifis"))
-    with pytest.raises(StepError, match="50.yaml: access point home has `key-management: eap`"):
+    with pytest.raises(Failure, match="50.yaml: access point home has `key-management: eap`"):
         radio.files()
 
 
@@ -169,7 +169,7 @@ def test_an_owners_file_that_sorts_last_does_not_win(tree, name):
 
 def test_file_that_sorts_after_all_our_names_is_refused(tree):
     tree.write("zzzzz.yaml", definition("eth0", "dhcp4: true"))
-    with pytest.raises(StepError, match=r"after zzzzz\.yaml"):
+    with pytest.raises(Failure, match=r"after zzzzz\.yaml"):
         tree.files()
 
 
@@ -243,7 +243,7 @@ REFUSED = {
 def test_conflicting_settings_are_refused_before_writing(tree, name):
     written, why = REFUSED[name]
     tree.write("50.yaml", definition("eth0", *written))
-    with pytest.raises(StepError, match=why) as caught:
+    with pytest.raises(Failure, match=why) as caught:
         tree.files()
     assert "\n" not in str(caught.value) and str(tree.folder) not in str(caught.value)
 
@@ -285,7 +285,7 @@ def test_a_driver_that_matches_one_port_gets_the_address(tree, match):
     tree.apply()
     assert "Address=192.168.1.10/24" in lines(tree.network())
     tree.plug(eth2="r8152")
-    with pytest.raises(StepError, match="eth2"):
+    with pytest.raises(Failure, match="eth2"):
         tree.files()
 
 
@@ -294,7 +294,7 @@ def test_the_hint_for_a_pattern_that_matches_several_ports_works(armbian, bootst
     if bootstrapped:
         armbian.apply()
     armbian.plug(eth1="r8152")
-    with pytest.raises(StepError, match="eth1") as caught:
+    with pytest.raises(Failure, match="eth1") as caught:
         armbian.files()
 
     # Follow the hint literally: it names the file, then a definition and its `match` for each port.
@@ -356,7 +356,7 @@ def test_a_symlink_is_preserved(tree):
 def test_address_in_a_vendor_directory_is_refused(tree):
     tree.write("50.yaml", definition("eth0", "dhcp4: true"))
     tree.write("10-vendor.yaml", definition("eth0", "addresses: [192.168.1.77/24]"), "usr/lib/netplan")
-    with pytest.raises(StepError, match=r"/usr/lib/netplan/10-vendor.yaml"):
+    with pytest.raises(Failure, match=r"/usr/lib/netplan/10-vendor.yaml"):
         tree.files()
     tree.write("10-vendor.yaml", "")
     assert tree.apply() == ["/etc/netplan/99-rpiomega.yaml"]
@@ -385,7 +385,7 @@ def test_a_bridge_of_netplan_is_reported(tmp_path):
         "50.yaml",
         "network:\n  version: 2\n  ethernets: {eth0: {}}\n  bridges: {br0: {interfaces: [eth0], dhcp4: true}}\n",
     )
-    with pytest.raises(StepError, match="br0 .* bridges"):
+    with pytest.raises(Failure, match="br0 .* bridges"):
         tree.files()
 
 
@@ -401,7 +401,7 @@ def test_every_spelling_of_yes_that_netplan_knows_is_kept(tree, yes):
 @pytest.mark.parametrize("no", ["False", "N", "OFF"])
 def test_every_spelling_of_no_keeps_the_default_route_away(tree, no):
     tree.write("50.yaml", definition("eth0", "dhcp4: TRUE", f"dhcp4-overrides: {{use-routes: {no}}}"))
-    with pytest.raises(StepError, match="dhcp4-overrides.use-routes of eth0"):
+    with pytest.raises(Failure, match="dhcp4-overrides.use-routes of eth0"):
         tree.files()
 
 
@@ -418,14 +418,14 @@ def test_duplicate_key_is_refused(tree, name):
     """netplan joins both; an address in the first one would stay beside the new one."""
     tree.write("50.yaml", TWICE[name])
     assert "192.168.1.10/24" not in tree.network()
-    with pytest.raises(StepError, match=r"50\.yaml line \d: `\w+` .*duplicate"):
+    with pytest.raises(Failure, match=r"50\.yaml line \d: `\w+` .*duplicate"):
         tree.files()
 
 
 def test_an_ad_hoc_network_is_refused(radio):
     point = "access-points: {home: {mode: adhoc, password: correct horse}}"
     radio.write("50.yaml", definition("wlan0", point, kind="wifis"))
-    with pytest.raises(StepError, match="50.yaml: wlan0 has mode=adhoc"):
+    with pytest.raises(Failure, match="50.yaml: wlan0 has mode=adhoc"):
         radio.files()
     radio.write("50.yaml", definition("wlan0", point.replace("adhoc,", "infrastructure,"), kind="wifis"))
     assert radio.files()

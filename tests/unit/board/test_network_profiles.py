@@ -4,12 +4,14 @@ import os
 import shutil
 import subprocess
 
+import fake_programs
 import pytest
 
 from omega.agent.board import Board
-from omega.agent.errors import StepError
 from omega.board.network import dhcpcd, ini, keyfile, network_file, networkd, networkmanager, secret_files, supplicant
 from omega.board.network.stack import InterfaceConfig, WifiSettings
+from omega.system import process
+from omega.system.errors import Failure
 
 WIRED = InterfaceConfig("eth0", "192.168.1.10", 24, "192.168.1.1", ("192.168.1.1", "9.9.9.9"))
 WIRELESS = InterfaceConfig("wlan0", "192.168.1.10", 24, "192.168.1.1", ("192.168.1.1",), True)
@@ -119,7 +121,7 @@ def test_network_file_rewrite_is_idempotent(head, tail):
 
 
 def test_a_profile_that_shares_its_connection_is_refused():
-    with pytest.raises(StepError, match="method=shared"):
+    with pytest.raises(Failure, match="method=shared"):
         keyfile.rewrite(PROFILE.replace("method=manual", "method=shared", 1), "p", WIRED, "rpiomega-eth0", UUID)
 
 
@@ -133,7 +135,7 @@ def test_the_wifi_of_a_profile_stays_and_only_the_key_is_replaced():
     )
     new = _pairs(keyfile.rewrite(WIFI, "p", config, "rpiomega-wlan0", UUID))
     assert {("wifi", "band", "a"), ("wifi-security", "pmf", "2"), ("wifi-security", "psk", "ab" * 32)} < new
-    with pytest.raises(StepError, match="p: key-mgmt=sae"):
+    with pytest.raises(Failure, match="p: key-mgmt=sae"):
         keyfile.rewrite(WIFI.replace("wpa-psk", "sae"), "p", config, "rpiomega-wlan0", UUID)
     assert ("wifi-security", "psk", "correct horse") in _pairs(keyfile.rewrite(WIFI, "p", WIRELESS, "x", UUID))
 
@@ -271,7 +273,7 @@ def test_a_new_network_file_keeps_the_lease_metric():
 
 
 def test_several_default_routes_are_refused():
-    with pytest.raises(StepError, match="2 default routes"):
+    with pytest.raises(Failure, match="2 default routes"):
         network_file.rewrite("[Route]\nGateway=192.168.1.1\n[Route]\nGateway=192.168.1.2\nMetric=5\n", "p", WIRED)
 
 
@@ -321,7 +323,7 @@ def test_resolv_conf_keeps_all_but_ipv4_name_servers(tmp_path, monkeypatch):
     (tmp_path / "etc").mkdir()
     conf = tmp_path / "etc/resolv.conf"
     conf.write_text("search home.arpa\nnameserver 192.168.1.3\nnameserver 2001:db8::53\noptions timeout:1\n")
-    monkeypatch.setattr(board.shell, "run", lambda *words, **options: type("Result", (), {"code": 3, "output": ""}))
+    fake_programs.replace(monkeypatch, lambda *words, **options: process.Result(3))
     for file in networkd.resolver(board, ("9.9.9.9",)):
         file.apply(board)
     assert conf.read_text().splitlines()[1:] == [
@@ -333,7 +335,7 @@ def test_resolv_conf_keeps_all_but_ipv4_name_servers(tmp_path, monkeypatch):
 
 def test_access_point_profile_is_refused():
     access_point = WIFI.replace("ssid=home", "ssid=home\nmode=ap").replace("method=auto", "method=manual")
-    with pytest.raises(StepError, match="mode=ap"):
+    with pytest.raises(Failure, match="mode=ap"):
         keyfile.rewrite(access_point, "p", WIRELESS, "rpiomega-wlan0", UUID)
     assert keyfile.rewrite(WIFI.replace("ssid=home", "ssid=home\nmode=infrastructure"), "p", WIRELESS, "x", UUID)
 

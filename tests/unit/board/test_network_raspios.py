@@ -9,11 +9,11 @@ import json
 import shutil
 import stat
 
+import fake_programs
 import pytest
 
 from omega.agent.board import Board
 from omega.agent.files import apply_all
-from omega.agent.shell import ShellResult
 from omega.board.network import (
     guard,
     ini,
@@ -26,6 +26,7 @@ from omega.board.network import (
     veth,
 )
 from omega.board.network.stack import InterfaceConfig, WifiSettings
+from omega.system import process
 
 pytestmark = pytest.mark.skipif(not shutil.which("netplan"), reason="netplan.io is not installed")
 WIRED = InterfaceConfig("eth0", "192.168.1.10", 24, "192.168.1.1", ("192.168.1.1",))
@@ -72,12 +73,12 @@ WLAN0 = f"""network:
 class Pi(Board):
     """A board whose nmcli reports the profiles of its files. `active`: interface -> UUID."""
 
-    def __init__(self, folder, eth0=ETH0):
+    def __init__(self, monkeypatch, folder, eth0=ETH0):
         super().__init__(str(folder))
         self.folder = folder
         self.active = dict(UUIDS)
         self.commands = []
-        self.shell.run = self.run
+        fake_programs.replace(monkeypatch, self.run)
         self.write(f"/etc/netplan/90-NM-{UUIDS['eth0']}.yaml", eth0)
         self.write(f"/etc/netplan/90-NM-{UUIDS['wlan0']}.yaml", WLAN0)
         for path, text in netplan_check.generate(netplan_check.definitions(self), "refused", "").items():
@@ -94,8 +95,8 @@ class Pi(Board):
     def run(self, argv, **options):
         self.commands.append(argv)
         if "device" in argv:
-            return ShellResult(0, f"100 (connected)\n{self.active[argv[-1]]}\n")
-        return ShellResult(0, "".join(f"{uuid}:{path}\n" for uuid, path in self.profiles().items()))
+            return process.Result(0, f"100 (connected)\n{self.active[argv[-1]]}\n")
+        return process.Result(0, "".join(f"{uuid}:{path}\n" for uuid, path in self.profiles().items()))
 
     def profiles(self):
         paths = self.glob("/*/NetworkManager/system-connections/*")
@@ -114,8 +115,8 @@ class Pi(Board):
 
 
 @pytest.fixture
-def pi(tmp_path):
-    return Pi(tmp_path)
+def pi(tmp_path, monkeypatch):
+    return Pi(monkeypatch, tmp_path)
 
 
 @pytest.mark.parametrize("config", [WIRED, WIRELESS], ids=["cable", "Wi-Fi"])
@@ -150,13 +151,13 @@ def test_the_nodes_interface_outranks_the_other_one(pi):
     assert wired < wireless < 100
 
 
-def test_the_gateway_of_a_static_definition_is_replaced_and_other_routes_stay(tmp_path):
+def test_the_gateway_of_a_static_definition_is_replaced_and_other_routes_stay(tmp_path, monkeypatch):
     static = """addresses: [10.0.0.5/24, 172.16.0.9/24]
       routes:
       - {to: default, via: 10.0.0.1, metric: 70, on-link: true}
       - {to: default, via: 172.16.0.1, table: 100}
       - {to: 10.99.0.0/16, via: 172.16.0.1}"""
-    profile = Pi(tmp_path, ETH0.replace("dhcp4: true", static)).configure(WIRED)
+    profile = Pi(monkeypatch, tmp_path, ETH0.replace("dhcp4: true", static)).configure(WIRED)
     settings = {key: value for key, value, _ in ini.merged(profile, "ipv4").items if key}
     assert settings == {
         "method": "manual",

@@ -3,15 +3,15 @@
 from dataclasses import replace
 from pathlib import Path
 
+import fake_programs
 import pytest
 
 from omega.agent.board import Board
-from omega.agent.shell import ShellResult
 from omega.board.docker import packages as docker_packages
 from omega.board.salt import preinstall, salt_onedir
 from omega.board.salt.preinstall import DropIn, Preinstall, VendorDocker
 from omega.board.salt.salt_onedir import AptRepository, Onedir
-from omega.system import layout
+from omega.system import layout, process
 
 KEY_URL = (Path(__file__).parents[1] / "data/signing-key.asc").as_uri()
 FINGERPRINT = "8C0A2905CB4B81EFD65769070A5492EAC361C6AB"
@@ -25,7 +25,6 @@ class System:
 
     def __init__(self, root):
         self.board = Board(str(root))
-        self.board.shell.run = self.run
         self.board.free_mb = lambda path: 10_000
         (root / "etc").mkdir()
         (root / "etc/os-release").write_text("VERSION_CODENAME=trixie\n")
@@ -38,16 +37,16 @@ class System:
 
     def run(self, argv, env=None, **_options):
         if argv[0] == "dpkg-query":
-            return ShellResult(0, "".join(f"{name} installed\n" for name in argv[4:] if name in self.installed))
+            return process.Result(0, "".join(f"{name} installed\n" for name in argv[4:] if name in self.installed))
         if argv[0] != "apt-get":
-            return ShellResult(0, "")
+            return process.Result(0, "")
         words = [word for word in argv[1:] if not word.startswith("-") and "::" not in word]
         self.runs.append(words)
         if error := self.error(words):
-            return ShellResult(100, error)
+            return process.Result(100, error)
         self.variables = env
         self.installed.update(word.partition("=")[0] for word in words[1:])
-        return ShellResult(0, "")
+        return process.Result(0, "")
 
     def install_salt(self, desired=DESIRED):
         repository = AptRepository("http://salt.test", KEY_URL, FINGERPRINT)
@@ -59,8 +58,8 @@ def system(tmp_path, monkeypatch):
     system = System(tmp_path)
     state = {"installed": {}, "offered": system.offered, "newer": {}, "held": []}
     monkeypatch.setattr(docker_packages, "query", lambda names: state)
-    monkeypatch.setattr(salt_onedir.apt, "_stale", lambda: False)
-    monkeypatch.setattr(salt_onedir.apt, "LOCKS", ())
+    monkeypatch.setattr(salt_onedir.apt, "_lists_are_stale", lambda: False)
+    fake_programs.replace(monkeypatch, system.run)
     monkeypatch.setenv("DPKG_ADMINDIR", str(tmp_path / "dpkg"))
     return system
 

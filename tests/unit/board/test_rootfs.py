@@ -10,8 +10,8 @@ import commands
 import pytest
 
 from omega.agent.board import Board
-from omega.agent.errors import StepError
 from omega.board.rootfs import Rootfs, find_partition
+from omega.system.errors import Failure
 
 TOOLS = ("losetup", "sfdisk", "mkfs.ext4", "growpart", "partx")
 # A container's /dev is a tmpfs, in which new partitions do not appear.
@@ -93,7 +93,7 @@ def apply(step, mount):
     if capable:
         step.apply()
         return
-    with pytest.raises(StepError, match="resize2fs"):
+    with pytest.raises(Failure, match="resize2fs"):
         step.apply()
     device = find_partition(str(mount)).device
     run("umount", mount)

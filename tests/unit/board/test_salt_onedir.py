@@ -8,10 +8,10 @@ import docker
 import pytest
 
 from omega.agent.board import Board
-from omega.agent.errors import StepError
 from omega.board.salt import salt_onedir
 from omega.board.salt.salt_onedir import KEYRING, PYTHON, AptRepository, Onedir
-from omega.system import apt_rules, openpgp
+from omega.system import apt, openpgp
+from omega.system.errors import Failure
 
 KEY = Path(__file__).parents[1] / "data/signing-key.asc"
 FINGERPRINT = "8C0A2905CB4B81EFD65769070A5492EAC361C6AB"
@@ -75,7 +75,7 @@ def site(tmp_path, short_folder, monkeypatch):
     (box.root / str(tmp_path)[1:]).mkdir(parents=True)
     (box.root / str(tmp_path)[1:] / "keys").symlink_to(tmp_path / "keys")
     monkeypatch.setattr(salt_onedir, "KEYRING", str(tmp_path / "keys/salt.gpg"))
-    monkeypatch.setitem(apt_rules.ENVIRONMENT, "APT_CONFIG", str(box.config))
+    monkeypatch.setitem(apt.ENVIRONMENT, "APT_CONFIG", str(box.config))
     box.board = Board(str(box.root))
 
     def onedir(**more):
@@ -127,16 +127,16 @@ def test_source_rejected_by_apt_is_rolled_back(site, tmp_path, trouble):
         apt_box.publish(site.www, site.gpg, site.key, "stable", Components="main")
         site.gpg("--faked-system-time", "1600000060", "--quick-set-expire", site.key, "1d")
         (tmp_path / "key.asc").write_bytes(site.gpg.export(site.key, armor=True))
-        expected = "fetching package lists: .*/www .*the signing key has expired"
+        expected = "cannot update the package lists: .*/www .*the signing key has expired"
     elif trouble == "suite":
         more["uri"] = f"file:{tmp_path}/debian"
         (site.parts / "mirror.list").write_text(leftover)
-        expected = "fetching package lists: .*/debian stable Release"
+        expected = "cannot update the package lists: .*/debian stable Release"
     else:
         more["uri"] = "http://127.0.0.1:9/salt"
         expected = "Failed to fetch http://127.0.0.1:9/"
     before = site.files()
-    with pytest.raises(StepError, match=expected):
+    with pytest.raises(Failure, match=expected):
         site.onedir(**more)._configure_repository()
     assert site.files() == before
     assert site.update() == ""
@@ -147,7 +147,7 @@ def test_a_key_beside_the_pinned_one_is_not_written(site, tmp_path, smuggled):
     more = site.gpg.export(site.gpg.make("other")) if smuggled == "second" else smuggled
     (tmp_path / "key.asc").write_bytes(site.gpg.export(site.key) + more)
     before = site.files()
-    with pytest.raises(StepError, match="is not Salt's signing key: it contains (a key of version 6|the keys)"):
+    with pytest.raises(Failure, match="is not Salt's signing key: it contains (a key of version 6|the keys)"):
         site.onedir()._configure_repository()
     assert site.files() == before
     Path(salt_onedir.KEYRING).write_bytes(site.gpg.export(site.key) + more)

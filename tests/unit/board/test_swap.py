@@ -3,11 +3,12 @@
 import subprocess
 from pathlib import Path
 
+import fake_programs
 import pytest
 
 from omega.agent.board import Board
-from omega.agent.shell import ShellResult
 from omega.board.swap import Swap, edit_fstab
+from omega.system import process
 
 ROOT = "PARTUUID=deadbeef-02 / ext4 defaults,noatime 0 1\n"
 SWAPS = [
@@ -86,10 +87,10 @@ def test_dphys_swapfile_is_disabled_and_its_swap_ended_if_it_fits_into_memory(bo
         if argv == ["swapoff", "/var/swap"]:
             put(board, "/proc/swaps", heading)
         is_disabled = any("disable" in command for command in commands)
-        return ShellResult(1 if "is-enabled" in argv and is_disabled else 0, "")
+        return process.Result(1 if "is-enabled" in argv and is_disabled else 0, "")
 
     monkeypatch.setattr(board, "has", lambda command: command == "dphys-swapfile")
-    monkeypatch.setattr(board.shell, "run", run)
+    fake_programs.replace(monkeypatch, run)
     step = Swap("off").on(board)
     assert step.check().lines == ["disable dphys-swapfile", "swapoff /var/swap"]
     step.apply()

@@ -8,8 +8,8 @@ import pytest
 from packaging.requirements import Requirement
 
 from omega.agent.board import Board
-from omega.agent.errors import StepError
 from omega.board.salt import salt_pip
+from omega.system.errors import Failure
 from rpiomega.site import locks
 from tests import greet_wheel
 
@@ -71,7 +71,7 @@ def publish(index, greeting):
 def test_a_tampered_package_is_refused(install, tmp_path):
     lock = greet_wheel.lock(publish(tmp_path / "main", "original"))
     publish(tmp_path / "main", "tampered")
-    with pytest.raises(StepError, match="hash"):
+    with pytest.raises(Failure, match="hash"):
         install(lock)
     assert not (tmp_path / "target").exists()
 

@@ -15,7 +15,7 @@ from omega.agent.call import Call
 from omega.board.clock import Clock
 from omega.board.salt.keys import read_fingerprint, read_minion_keys
 from omega.board.sources import ConfigureSources
-from omega.system import apt_rules, layout
+from omega.system import apt, layout
 from omega.system.polling import until
 from rpiomega.errors import NodeError, Stopped
 from rpiomega.remote import agent
@@ -263,7 +263,7 @@ def test_launcher_installs_python_where_apt_works(without_python, tmp_path):
     assert b'"facts"' in done.stdout
     asked = (tmp_path / "asked").read_text().splitlines()
     assert len(asked) == 3
-    assert all(line.startswith(f"noninteractive {' '.join(apt_rules.APT[1:])} ") for line in asked)
+    assert all(line.startswith(f"noninteractive {' '.join(apt.APT[1:])} ") for line in asked)
 
 
 def test_launcher_installs_nothing_in_a_dry_run(without_python):

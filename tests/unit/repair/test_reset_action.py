@@ -9,14 +9,14 @@ from click.testing import CliRunner
 from fake_node import FakeNode
 
 from omega.agent.board import Board
-from omega.agent.errors import StepError
 from omega.board import mark
 from omega.board.hostname import edit_hosts
 from omega.board.salt.keys import DeleteKey, read_minion_keys, wait_for_minions
 from omega.cluster.membership import Membership, read_membership
 from omega.cluster.reset import DeleteNodeData, Disconnect, Remains, RemoveSalt, SnapshotConsul, read_remains
 from omega.cluster.services.service_states import is_swarm_manager
-from omega.system import layout, mounts
+from omega.system import layout, mounts, process
+from omega.system.errors import Failure
 from rpiomega.commands import cli
 from rpiomega.errors import CallError
 from rpiomega.migrate import export
@@ -225,7 +225,7 @@ def test_deleting_data_keeps_other_files_on_dockers_disk(board):
 
 def test_a_mounted_volume_is_never_emptied(board, monkeypatch):
     monkeypatch.setattr(mounts, "known", lambda: {"/": "ext4", board.path("/disk/volumes/db/_data"): "nfs4"})
-    with pytest.raises(StepError):
+    with pytest.raises(Failure):
         DeleteNodeData().on(board).apply()
     assert all(map(board.exists, DATA))
 
@@ -234,20 +234,20 @@ def test_a_mounted_volume_is_never_emptied(board, monkeypatch):
 def test_a_reset_ends_before_its_states_could_empty_a_disk(board, monkeypatch, point):
     Path(board.path(point)).mkdir(parents=True, exist_ok=True)
     monkeypatch.setattr(mounts, "known", lambda: {board.path(point): "ext4"})
-    with pytest.raises(StepError, match=point):
+    with pytest.raises(Failure, match=point):
         Disconnect().on(board).check()
 
 
 def test_a_formula_with_local_changes_counts_as_data(board):
     tree = Path(board.path("/srv/rpiomega/formula"))
-    board.shell.must(["git", "init", "--quiet", str(tree)], "")
+    process.must(["git", "init", "--quiet", str(tree)], "")
     (tree / "mine.sls").touch()
     assert "/srv/rpiomega/formula/mine.sls" in run(RemoveSalt(), board)
 
 
 def test_the_apps_are_exported_before_anything_changes(cluster, monkeypatch):
     cluster.answers[read_remains] = Remains(apps=["shop"])
-    assert "rpiomega export shop" in cluster.reset("--all", "--dry-run").output
+    assert "rpiomega export shop" in cluster.reset("--all", "--dry-run").stdout
 
     monkeypatch.setattr("rpiomega.remote.session.Session.ask", lambda *_, default: True)
     monkeypatch.setattr("builtins.input", lambda _: "pi@nas:apps")

@@ -11,11 +11,11 @@ import pytest
 from fake_node import FakeNode
 
 from omega.agent.board import Board
-from omega.agent.errors import StepError
 from omega.backup.master_restore import MasterFile, MasterRestore, MasterRestoreResult
 from omega.board.formula import formula_tree, site_files
 from omega.cluster.membership import Membership
 from omega.system import layout
+from omega.system.errors import Failure
 from omega.system.pillar import OURS_ONLY
 from rpiomega.backup import master_archive
 from rpiomega.backup.archive import content, live
@@ -164,7 +164,7 @@ def test_overwrite_keeps_the_masters_files(master, home):
 @pytest.mark.parametrize("name", ["site.sls", "salt/top.sls"])
 def test_an_edit_after_the_check_is_not_erased(master, home, name):
     write(home, {"site.sls": EDITED, "salt/top.sls": "mine"})
-    with pytest.raises(StepError):
+    with pytest.raises(Failure):
         master.send(home, before=lambda: master.edit({name: "# theirs"}))
 
 

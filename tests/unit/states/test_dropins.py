@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 
 from omega.agent.board import Board
-from omega.agent.errors import StepError
 from omega.agent.files import File
 from omega.agent.step import Diff
 from omega.board import service
@@ -17,6 +16,7 @@ from omega.board.salt.minion import CONF, Minion
 from omega.board.salt.salt_onedir import AptRepository
 from omega.board.sources import ConfigureSources
 from omega.system import dropin, layout
+from omega.system.errors import Failure
 
 FINGER = ":".join(["ab"] * 32)
 MINION = {"id": "pi1", "master": "192.168.1.10", "master_finger": FINGER, "kind": "onedir"}
@@ -51,7 +51,7 @@ def test_an_overridden_minion_is_refused_and_not_started(board, started):
     put(board, "/etc/salt/minion.d/zz-old.conf", "master: 10.9.9.9\n")
     step = Minion(**MINION).on(board)
     for action in (step.apply, step.check):
-        with pytest.raises(StepError, match=f"master of {CONF} .*10.9.9.9"):
+        with pytest.raises(Failure, match=f"master of {CONF} .*10.9.9.9"):
             action()
     assert started == []
 
@@ -74,7 +74,7 @@ def test_files_read_before_ours_do_not_override_it(board, started):
 )
 def test_a_master_setting_that_hides_the_formula_is_refused(board, started, path, text, key):
     put(board, path, text)
-    with pytest.raises(StepError, match=key):
+    with pytest.raises(Failure, match=key):
         Master(kind="onedir").on(board).apply()
     assert started == []
 
@@ -105,7 +105,7 @@ def test_a_master_setting_that_trusts_minions_is_refused(board, started, path, k
     os.makedirs(board.path(layout.SECRETS))
     step = Master(kind="onedir", managers=["pi1"]).on(board)
     for action in (step.apply, step.check):
-        with pytest.raises(StepError, match=key):
+        with pytest.raises(Failure, match=key):
             action()
     assert started == []
 
@@ -183,7 +183,7 @@ def test_units_and_links_of_pip_salt_are_removed_for_the_packages(board):
 
 def lost(board, path):
     """Return (key, effective value, file that sets it) for each overridden setting of our file."""
-    return [(item.key, item.value, item.file) for item in dropin.overrides(path, board.ask, board.root)]
+    return [(item.key, item.value, item.file) for item in dropin.overrides(path, board.root)]
 
 
 @pytest.mark.parametrize("path", ["/etc/apt/apt.conf", "/etc/apt/apt.conf.d/99proxy", "/etc/apt/apt.conf.d/90a.conf"])
@@ -193,7 +193,7 @@ def test_a_proxy_that_overrides_the_sites_is_reported(board, path):
     step = ConfigureSources(apt_proxy="http://cache:3142").on(board)
     assert step.check()
     step.apply()
-    with pytest.raises(StepError) as refused:
+    with pytest.raises(Failure) as refused:
         step.verify()
     assert f"it is http://old:3142 instead of http://cache:3142 ({path} sets it)" in refused.value.message
     os.unlink(board.path(path))

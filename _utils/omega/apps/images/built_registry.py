@@ -8,15 +8,14 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from omega.agent import files
 from omega.agent.board import Board
-from omega.agent.errors import StepError
 from omega.agent.step import Diff, Step
 from omega.apps.data.model import LIFETIME
 from omega.apps.images import registry
 from omega.apps.model import built_images, image_names
 from omega.apps.run import runtime
-from omega.system import dockerd, formats, layout, local_api, swarm_conflicts
+from omega.system import dockerd, files, formats, layout, local_api, process, swarm_conflicts, systemctl
+from omega.system.errors import Failure
 from omega.system.files import discard_tree, remove_tree
 
 # The storage layout is documented in registry/storage/paths.go of github.com/distribution/distribution.
@@ -44,7 +43,7 @@ class EnableRegistry(Step[bool]):
 
     def apply(self) -> None:
         for path in self._missing():
-            files.write(self.board.path(path), "", 0o600)
+            files.rewrite(self.board.path(path), "", 0o600)
 
     def result(self) -> bool:
         return self.board.exists(READY)
@@ -75,20 +74,20 @@ class CollectImages(Step[None]):
         return diff
 
     def apply(self) -> None:
-        files.write(self.board.path(HISTORY.format(self.stack)), formats.BUILT_IMAGES.dumps(self._history()))
+        files.rewrite(self.board.path(HISTORY.format(self.stack)), formats.BUILT_IMAGES.dumps(self._history()))
         expired = self._expired()
         if not expired:
             return
         hint = f"on the master: sudo journalctl -u {PUSH_UNIT}"
         # The garbage collector would delete the layers of a push in progress. Pulls continue.
-        self.board.shell.must(["systemctl", "stop", PUSH_UNIT], hint, finish=True)
+        systemctl.must("stop", PUSH_UNIT, hint=hint, finish=True)
         try:
             for tag in expired:
                 _delete(tag)
             collect = ["docker-registry", "garbage-collect", f"{built_images.CONFIG}/push.yml"]
-            self.board.shell.must(collect, "the next deployment tries again", timeout=COLLECT_TIMEOUT)
+            process.must(collect, "the next deployment tries again", timeout=COLLECT_TIMEOUT)
         finally:
-            self.board.shell.must(["systemctl", "start", PUSH_UNIT], hint, finish=True)
+            systemctl.must("start", PUSH_UNIT, hint=hint, finish=True)
 
     def _recorded(self) -> dict[str, list[str]]:
         path = HISTORY.format(self.stack)
@@ -151,12 +150,12 @@ def _send_login(service_id: str) -> None:
     name = service["Spec"]["Name"]
     login = registry.own_logins().get(image_names.login_key(_image_of(service)))
     if not login:
-        raise StepError(f"this manager has no login for the image of {name}", "rpiomega apply")
+        raise Failure(f"this manager has no login for the image of {name}", "rpiomega apply")
     path = f"/services/{service_id}/update?version={service['Version']['Index']}"
     headers = registry.auth_header(login)
     response = local_api.request(dockerd.SOCKET, "POST", path, UPDATE_TIMEOUT, service["Spec"], headers=headers)
     if response.status >= 400:
-        raise StepError(f"Docker did not update {name}: {response.message}", "rpiomega status")
+        raise Failure(f"Docker did not update {name}: {response.message}", "rpiomega status")
 
 
 def _pushed(tag: Path) -> int:

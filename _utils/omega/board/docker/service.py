@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
 
-from omega.system import process
+from omega.system import systemctl
+from omega.system.errors import Failure
 
 UNIT = "docker.service"
 TIMEOUT = 180
@@ -19,7 +21,7 @@ class DockerUnit:
 
         Variables such as Debian's $DOCKER_OPTS are omitted: a conflict with those flags shows at the restart.
         """
-        output = _systemctl("show", UNIT, "--property=ExecStart", "--value").stdout
+        output = systemctl.query("show", UNIT, "--property=ExecStart", "--value").stdout
         match = re.search(r"path=(\S+) ; argv\[\]=\S+ ?(.*?) ; ignore_errors", output)
         if not match:
             return None, []
@@ -27,48 +29,46 @@ class DockerUnit:
 
     def active(self) -> bool:
         """Return whether the engine is running. An engine that is still starting does not count."""
-        return _systemctl("is-active", "--quiet", UNIT).returncode == 0
+        with contextlib.suppress(Failure):  # a restart then reports the error
+            return systemctl.is_active(UNIT)
+        return False
 
     def restart(self) -> str | None:
         """Restart the engine, and wait until it reports that it is ready."""
-        _systemctl("reset-failed", UNIT, "docker.socket")
-        return self._control("restart")
+        self._control("reset-failed", "docker.socket", UNIT)
+        return self._control("restart", UNIT)
 
     def reload(self) -> str | None:
         """Reload the engine's settings."""
-        return self._control("reload")
+        return self._control("reload", UNIT)
 
     def stop(self) -> str | None:
         """Stop the engine, and the socket unit that would start it again."""
-        return self._control("stop", "docker.socket")
+        return self._control("stop", "docker.socket", UNIT)
 
     def restart_containerd(self) -> str | None:
         """Start or restart containerd. The engine must be stopped."""
-        result = _systemctl("restart", "containerd.service")
-        message = f"`systemctl restart containerd`: {result.stderr.strip()}; see `journalctl -u containerd`"
-        return message if result.returncode else None
+        return self._control("restart", "containerd.service")
 
     def daemon_reload(self) -> None:
         """Make systemd read changed unit files."""
-        _systemctl("daemon-reload")
+        self._control("daemon-reload")
 
     def last_error(self) -> str:
         """Return the last error in the engine's journal, or ""."""
-        command = ["journalctl", "--unit", UNIT, "--lines", "40", "--output", "cat", "--no-pager"]
-        log = process.run(command, TIMEOUT).stdout.splitlines()
-        errors = [line for line in log if re.search(r"failed|unable|invalid|error", line, re.IGNORECASE)]
+        errors = re.compile(r"failed|unable|invalid|error", re.IGNORECASE)
+        log = [line for line in systemctl.journal(UNIT, 40) if errors.search(line)]
         # systemd's own lines say only that it failed.
-        errors = [line for line in errors if not line.startswith((UNIT, "Failed to start"))] or errors
-        return errors[-1] if errors else ""
+        log = [line for line in log if not line.startswith(UNIT)] or log
+        return log[-1] if log else ""
 
     def _control(self, verb: str, *units: str) -> str | None:
-        result = _systemctl(verb, *units, UNIT)
+        try:
+            result = systemctl.run(verb, *units, timeout=TIMEOUT, finish=True)
+        except Failure as error:
+            return f"{error.message}; see `systemctl status docker`, `journalctl -u docker`"
         if not result.returncode:
             return None
-        if result.aborted:
-            return f"cannot {verb} Docker: {result.error}; see `systemctl status docker`, `journalctl -u docker`"
-        return f"`systemctl {verb} docker`: {self.last_error() or result.stderr.strip()}"
-
-
-def _systemctl(*arguments: str) -> process.Result:
-    return process.run(["systemctl", *arguments], TIMEOUT)
+        if UNIT not in units:
+            return f"`systemctl {' '.join((verb, *units))}`: {result.error}"
+        return f"`systemctl {verb} docker`: {self.last_error() or result.stdout.strip()}"

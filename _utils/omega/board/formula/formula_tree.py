@@ -8,7 +8,7 @@ import re
 from typing import Annotated
 
 from omega.agent.board import Board
-from omega.system import git, layout
+from omega.system import git, layout, process
 from omega.system.schema import Matches
 
 BARE = "/srv/rpiomega/formula.git"
@@ -24,8 +24,8 @@ def commit(board: Board, branch: str) -> str:
     """Return the commit the bare repository's branch is at, an empty string if there is none."""
     if not board.exists(f"{BARE}/HEAD") or not board.has("git"):
         return ""
-    result = board.shell.run(["git", "--git-dir", BARE, "rev-parse", "--verify", "--quiet", f"refs/heads/{branch}"])
-    return "" if result.code else result.output.strip()
+    result = process.logged(["git", "--git-dir", BARE, "rev-parse", "--verify", "--quiet", f"refs/heads/{branch}"])
+    return "" if result.returncode else result.stdout.strip()
 
 
 def version(board: Board) -> str:

@@ -6,15 +6,13 @@ import json
 import os
 from dataclasses import dataclass, field
 
-from omega.agent import files
-from omega.agent.errors import StepError
 from omega.agent.step import Diff, Step
-from omega.board import apt, service
+from omega.board import service
 from omega.board.formula import releases, served
 from omega.board.formula.formula_tree import BARE, commit
 from omega.board.salt.inventory import SERVED, SUMS, ServedFile, known_sums, missing_files, sum_entry
-from omega.system import files as core_files
-from omega.system import layout
+from omega.system import apt, files, layout, process
+from omega.system.errors import Failure
 from omega.system.git import PGP, FormulaError, GitFailed, check_signature
 
 # The master's copies of the small files that the site file names, by their key in the site file.
@@ -59,7 +57,7 @@ class InstallFormula(Step[None]):
         return diff
 
     def apply(self) -> None:
-        apt.install(self.board, ["git", "gnupg"] if any(PGP in key for key in self.signers) else ["git"])
+        apt.install(["git", "gnupg"] if any(PGP in key for key in self.signers) else ["git"])
         os.makedirs(os.path.dirname(BARE), exist_ok=True)
         if not self.remote:
             self._fetch_bundle()
@@ -71,9 +69,9 @@ class InstallFormula(Step[None]):
         os.makedirs(os.path.dirname(layout.SITE_FILE), exist_ok=True)
         for path, text in self._stale_copies().items():
             if text is None:
-                core_files.remove(self.board.path(path))
+                files.remove(self.board.path(path))
             else:
-                core_files.write(self.board.path(path), text, 0o600)
+                files.write(self.board.path(path), text, 0o600)
         for item in self.files:
             if item.incoming:
                 self._place(item)
@@ -82,7 +80,7 @@ class InstallFormula(Step[None]):
         """Return {path: its new text, None to remove it} of the copies of files that the site file names."""
         keys = (CA_BUNDLE, WIFI_SECRET)
         copies = {f"{SITE_FILES}/{key}": self.named.get(key) for key in keys}
-        return {path: text for path, text in copies.items() if core_files.read(self.board.path(path)) != text}
+        return {path: text for path, text in copies.items() if files.read(self.board.path(path)) != text}
 
     def _origin(self) -> str:
         return self.remote or BARE
@@ -99,29 +97,29 @@ class InstallFormula(Step[None]):
         if commit(self.board, self.branch) == self.commit:
             return
         if not self.bundle:
-            raise StepError("the formula did not arrive", "run the bootstrap again")
+            raise Failure("the formula did not arrive", "run the bootstrap again")
         releases.repair(BARE)
-        self.board.shell.must(["git", "init", "--quiet", "--bare", BARE], LOG)
+        process.must(["git", "init", "--quiet", "--bare", BARE], LOG)
         branch = f"refs/heads/{self.branch}"
         fetch = ["git", "--git-dir", BARE, "fetch", "--quiet", self.bundle, f"+{branch}:{branch}"]
-        self.board.shell.must(fetch, "run the bootstrap again", timeout=300)
-        self.board.shell.must(["git", "--git-dir", BARE, "symbolic-ref", "HEAD", branch], LOG)
+        process.must(fetch, "run the bootstrap again", timeout=300)
+        process.must(["git", "--git-dir", BARE, "symbolic-ref", "HEAD", branch], LOG)
         os.unlink(self.bundle)
 
     def _check_no_local_work(self, head: str) -> None:
-        """Raise StepError if a checkout would discard local changes, unpushed commits or an unversioned directory."""
+        """Raise Failure if a checkout would discard local changes, unpushed commits or an unversioned directory."""
         if not head:
             if os.path.isdir(layout.FORMULA) and not os.path.islink(layout.FORMULA) and os.listdir(layout.FORMULA):
-                raise StepError(f"{layout.FORMULA} exists but is not a git checkout", f"move {layout.FORMULA} away")
+                raise Failure(f"{layout.FORMULA} exists but is not a git checkout", f"move {layout.FORMULA} away")
             return
         git = ["git", "-C", layout.FORMULA]
-        if self.board.shell.run([*git, "status", "--porcelain", "--untracked-files=no"]).output.strip():
-            raise StepError(
+        if process.logged([*git, "status", "--porcelain", "--untracked-files=no"]).stdout.strip():
+            raise Failure(
                 f"{layout.FORMULA} has uncommitted changes",
                 f"commit or discard them (`git -C {layout.FORMULA} status`)",
             )
         if releases.Releases(layout.FORMULA).has_local_commits():
-            raise StepError(f"{layout.FORMULA} has unpushed commits", "push them, then reset the checkout")
+            raise Failure(f"{layout.FORMULA} has unpushed commits", "push them, then reset the checkout")
         # A running master keeps using the modules that it has imported from _pillar and _utils.
         service.restart_later(self.board, "salt-master.service")
 
@@ -129,7 +127,7 @@ class InstallFormula(Step[None]):
         """Replace the tree by a link to a new worktree, as the state `formula.followed` does later."""
         formula = releases.Releases(layout.FORMULA)
         if not formula.head():
-            core_files.discard_tree(formula.store)  # incomplete or damaged, and no active revision needs it
+            files.discard_tree(formula.store)  # incomplete or damaged, and no active revision needs it
         try:
             _, ref = releases.tip(self._origin(), self.branch)
             desired = formula.fetch(self._origin(), ref)
@@ -137,19 +135,19 @@ class InstallFormula(Step[None]):
                 check_signature(formula.store, desired, self.signers)
             moved = formula.switch(formula.check_out(desired), desired, self.branch)
         except FormulaError as error:
-            raise StepError(error.message, error.hint) from None
+            raise Failure(error.message, error.hint) from None
         except GitFailed as error:
-            raise StepError(f"{layout.FORMULA} cannot be updated: {error}", "check `df` on this node") from None
+            raise Failure(f"{layout.FORMULA} cannot be updated: {error}", "check `df` on this node") from None
         if moved:
             self.notes.append(f"the formula's first checkout is kept as {moved}")
 
     def _place(self, item: ServedFile) -> None:
         os.makedirs(SERVED, exist_ok=True)
-        if core_files.sha256(item.incoming) != item.sha256:
-            raise StepError(f"{item.name} arrived damaged", "run the bootstrap again")
+        if files.sha256(item.incoming) != item.sha256:
+            raise Failure(f"{item.name} arrived damaged", "run the bootstrap again")
         path = f"{SERVED}/{item.name}"
         os.chmod(item.incoming, 0o644)
         os.replace(item.incoming, path)
         known = known_sums(self.board)
         known[item.name] = sum_entry(path, item.sha256)
-        files.write(SUMS, json.dumps(known) + "\n", 0o644)
+        files.rewrite(SUMS, json.dumps(known) + "\n", 0o644)

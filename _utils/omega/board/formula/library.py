@@ -12,16 +12,15 @@ finds a complete version. A running program keeps importing from its own: see om
 
 from __future__ import annotations
 
-import contextlib
 import fcntl
 import os
-import subprocess
 import tempfile
 import zipfile
 import zlib
 from pathlib import Path
 
 from omega.board.formula import package
+from omega.system import process
 from omega.system.files import private, remove_tree
 
 PYTHON = "/usr/bin/python3"  # of the units; Salt may have another
@@ -94,8 +93,7 @@ def _compile(version: Path) -> None:
 
     A failure only costs time at each start. An old Python rejects some of the workstation's modules.
     """
-    with contextlib.suppress(subprocess.TimeoutExpired):
-        subprocess.run([PYTHON, "-I", "-m", "compileall", "-qq", version], timeout=COMPILE_TIMEOUT, check=False)
+    process.run([PYTHON, "-I", "-m", "compileall", "-qq", str(version)], COMPILE_TIMEOUT)
 
 
 def _replace_link(path: Path, target: str) -> None:

@@ -11,17 +11,15 @@ import time
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from omega.agent import files
 from omega.agent.board import Board
-from omega.agent.errors import StepError
 from omega.agent.files import File
 from omega.agent.step import Diff, Step
 from omega.board.formula import served, site_tree
 from omega.board.formula.formula_tree import served_site
 from omega.board.formula.installation import MASTER_CACHE
 from omega.board.salt.inventory import SERVED
-from omega.system import files as core_files
-from omega.system import layout
+from omega.system import files, layout
+from omega.system.errors import Failure
 
 SITE = "site.sls"  # the site file, among the names of `site_tree`
 # The formula's top file hides the owner's, and includes it under this name.
@@ -107,23 +105,23 @@ class SiteFiles(Step[None]):
         return [name for name, digest in desired.items() if self._digest(name) != digest]
 
     def _require_unchanged(self, pending: list[str]) -> None:
-        """Raise StepError after an edit since the workstation's check, which may be minutes ago."""
+        """Raise Failure after an edit since the workstation's check, which may be minutes ago."""
         current = {name: self._digest(name) for name in pending}
         site = served_site(self.board)
         if site != self.site:
             current[SITE] = site_tree.digest(site.encode("utf-8", "surrogateescape"))
         for name, digest in current.items():
             if digest != self.expected.get(name):
-                raise StepError(f"{name} has changed on the master during this run", "run the command again")
+                raise Failure(f"{name} has changed on the master during this run", "run the command again")
 
     def _keep_copies(self) -> None:
         if not self.overwritten:
             return
-        copies = core_files.free_name(f"{OVERWRITTEN}/{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}")
+        copies = files.free_name(f"{OVERWRITTEN}/{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}")
         os.makedirs(self.board.path(OVERWRITTEN), mode=0o700, exist_ok=True)
         for name in self.overwritten:
             source = Path(self.board.path(layout.SITE_FILE)) if name == SITE else self._folder() / name
-            files.write(self.board.path(f"{copies}/{name}"), source.read_bytes(), 0o600)
+            files.rewrite(self.board.path(f"{copies}/{name}"), source.read_bytes(), 0o600)
         self.notes.append(f"the master's versions of the overwritten files are kept in {copies}")
 
     def _is_prepared(self) -> bool:
@@ -140,13 +138,13 @@ class SiteFiles(Step[None]):
         for name in site_tree.FOLDERS:
             _create_folder(self._folder() / name)
         _create_folder(Path(self.board.path(SERVED)))
-        core_files.link(self.board.path(TOP_LINK), str(self._folder() / site_tree.TOP))
+        files.link(self.board.path(TOP_LINK), str(self._folder() / site_tree.TOP))
 
     def _write(self, name: str) -> None:
         path = self._folder() / name
         _create_folder(path.parent)
         mode = 0o640 if name.startswith("pillar/") else 0o644
-        files.write(str(path), base64.b64decode(self.contents[name]), mode, (os.geteuid(), _masters_group().gr_gid))
+        files.rewrite(str(path), base64.b64decode(self.contents[name]), mode, (os.geteuid(), _masters_group().gr_gid))
 
 
 def _create_folder(folder: Path) -> None:

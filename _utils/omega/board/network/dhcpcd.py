@@ -12,6 +12,7 @@ from omega.agent.files import File
 from omega.board.network import supplicant, wifi
 from omega.board.network.secret_files import backup_copy
 from omega.board.network.stack import InterfaceConfig, NetworkStack, ip_version
+from omega.system import process, systemctl
 
 CONF = "/etc/dhcpcd.conf"
 UNIT = "dhcpcd.service"
@@ -69,10 +70,10 @@ class Dhcpcd(NetworkStack):
     name = "dhcpcd"
 
     def owns(self) -> bool:
-        if not self.board.has("dhcpcd") or self.board.shell.run(["systemctl", "is-active", UNIT], timeout=15).code:
+        if not self.board.has("dhcpcd") or not systemctl.is_active(UNIT):
             return False
-        shown = self.board.shell.run(["dhcpcd", "-U", self.interface], timeout=15)
-        return not shown.code and "reason=" in shown.output
+        shown = process.logged(["dhcpcd", "-U", self.interface], timeout=15)
+        return not shown.returncode and "reason=" in shown.stdout
 
     def files(self, config: InterfaceConfig) -> list[File]:
         old = self.board.read(CONF) or ""

@@ -5,9 +5,8 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 
-from omega.agent import files
 from omega.agent.step import Diff, Step
-from omega.system import layout
+from omega.system import files, layout, process
 
 
 @dataclass
@@ -30,9 +29,9 @@ class AdmitNodes(Step[None]):
     def apply(self) -> None:
         command = f"add element inet rpiomega nodes {{ {', '.join(self._missing())} }}"
         # The kernel first, so that an interrupted run is repeated. If the table is not loaded, nothing is blocked.
-        self.board.shell.run(["nft", command])
+        process.logged(["nft", command])
         ruleset = self.board.read(layout.FIREWALL_RULESET)
-        files.write(self.board.path(layout.FIREWALL_RULESET), f"{ruleset}{command}\n")
+        files.rewrite(self.board.path(layout.FIREWALL_RULESET), f"{ruleset}{command}\n")
 
     def _missing(self) -> list[str]:
         ruleset = self.board.read(layout.FIREWALL_RULESET)

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import re
 
-from omega.agent.errors import StepError
 from omega.board.network import ini
 from omega.board.network.stack import (
     CONFLICT_HINT,
@@ -19,6 +18,7 @@ from omega.board.network.stack import (
     ip_version,
     is_replaced,
 )
+from omega.system.errors import Failure
 
 # Legacy section names that NetworkManager still reads.
 ALIASES = {
@@ -65,7 +65,7 @@ def default_profile(config: InterfaceConfig) -> str:
 def rewrite(base: str, path: str, config: InterfaceConfig, name: str, uuid: str) -> str:
     """Return the profile text `base`, read from `path`, with the static address and a new name and UUID.
 
-    Raise StepError if the profile is that of an access point, shares its connection, or needs another kind of Wi-Fi
+    Raise Failure if the profile is that of an access point, shares its connection, or needs another kind of Wi-Fi
     key.
     """
     profile = sections(base)
@@ -96,14 +96,14 @@ def rewrite(base: str, path: str, config: InterfaceConfig, name: str, uuid: str)
 def _check_conflicts(profile: list[ini.IniSection], path: str, config: InterfaceConfig) -> None:
     mode = ini.last(profile, "wifi", "mode")
     if mode not in ("", "infrastructure"):
-        raise StepError(f"{path} has mode={mode}, but only Wi-Fi clients are supported", MANUAL_HINT)
+        raise Failure(f"{path} has mode={mode}, but only Wi-Fi clients are supported", MANUAL_HINT)
     method = ini.last(profile, "ipv4", "method")
     if method not in ("", "auto", "manual", "disabled"):
-        raise StepError(f"{path}: [ipv4] method={method} would be lost", CONFLICT_HINT)
+        raise Failure(f"{path}: [ipv4] method={method} would be lost", CONFLICT_HINT)
     management = ini.last(profile, "wifi-security", "key-mgmt")
     if config.wifi and management != "wpa-psk":
         cause = f"{path}: key-mgmt={management or '(none)'} of {config.wifi.ssid} would be lost"
-        raise StepError(cause, WIFI_HINT)
+        raise Failure(cause, WIFI_HINT)
 
 
 def _set_address(ipv4: ini.IniSection, config: InterfaceConfig) -> None:

@@ -13,7 +13,8 @@ import struct
 from dataclasses import dataclass
 
 from omega.agent.board import Board
-from omega.agent.errors import StepError
+from omega.system import process
+from omega.system.errors import Failure
 
 SYSFS = "/sys/class/net"
 ARPHRD_ETHER = "1"
@@ -60,7 +61,7 @@ def drivers(board: Board) -> dict[str, str]:
 
 
 def check_supported(board: Board, interface: str) -> None:
-    """Raise StepError unless the interface is a plain Ethernet or Wi-Fi interface.
+    """Raise Failure unless the interface is a plain Ethernet or Wi-Fi interface.
 
     Source: the kernel's Documentation/ABI/testing/sysfs-class-net.
     """
@@ -76,13 +77,13 @@ def check_supported(board: Board, interface: str) -> None:
     else:
         return
     hint = "set another `interface` for the node, or `network.manage: false`, in the site file"
-    raise StepError(f"{interface} {reason}; rpiomega cannot set its address", hint)
+    raise Failure(f"{interface} {reason}; rpiomega cannot set its address", hint)
 
 
 def addresses(board: Board, interface: str) -> list[Address]:
     """Return the global IPv4 addresses of an interface."""
-    result = board.shell.must(["ip", "-j", "-4", "addr", "show", "dev", interface], "install iproute2")
-    found = json.loads(result.output or "[]")
+    result = process.must(["ip", "-j", "-4", "addr", "show", "dev", interface], "install iproute2")
+    found = json.loads(result.stdout or "[]")
     return [
         Address(info["local"], info["prefixlen"], bool(info.get("dynamic")))
         for link in found
@@ -106,13 +107,13 @@ def default_routes(board: Board) -> list[tuple[str, str]]:
 def choose(board: Board, named: str, target: str) -> str:
     """Return the interface to configure: `named`, else the one with address `target`, else that of the default route.
 
-    Raise StepError if the interface does not exist or the choice is ambiguous.
+    Raise Failure if the interface does not exist or the choice is ambiguous.
     """
     every = all_interfaces()
     names = [name for name in every if is_physical(name)]
     if named:
         if named not in every:
-            raise StepError(f"interface {named} does not exist", f"set `interface` to one of {', '.join(names)}")
+            raise Failure(f"interface {named} does not exist", f"set `interface` to one of {', '.join(names)}")
         return named
     for name in names:
         if any(found.address == target for found in addresses(board, name)):
@@ -124,7 +125,7 @@ def choose(board: Board, named: str, target: str) -> str:
     if len(up) == 1:
         return up[0]
     cause = f"no default route, and {len(up)} interfaces with an address ({', '.join(up) or 'none'})"
-    raise StepError(cause, "set the node's `interface` in the site file")
+    raise Failure(cause, "set the node's `interface` in the site file")
 
 
 def _default_interface(board: Board, physical: list[str], target: str) -> str:

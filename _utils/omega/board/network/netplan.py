@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import os
 
-from omega.agent.errors import StepError
 from omega.agent.files import File
 from omega.board.network import links, netplan_check, netplan_edit, networkd, wifi
 from omega.board.network.secret_files import SecretFile, backup_copy
 from omega.board.network.stack import MANUAL_HINT, MARK, InterfaceConfig, NetworkStack
+from omega.system.errors import Failure
 from omega.system.files import BACKUP_SUFFIX
 
 FOLDER = "/etc/netplan"
@@ -22,11 +22,11 @@ OWN_NAMES = ("99-rpiomega.yaml", "99_rpiomega.yaml", "99z-rpiomega.yaml", "zz-rp
 
 
 def own_name(others: list[str]) -> str:
-    """Return a name for our file that sorts after all `others`; raise StepError if there is none."""
+    """Return a name for our file that sorts after all `others`; raise Failure if there is none."""
     last = max(others, default="")
     found = next((name for name in OWN_NAMES if name > last), "")
     if not found:
-        raise StepError(
+        raise Failure(
             f"cannot choose a file name that sorts after {last}", f"rename it to {FOLDER}/99-{last.lstrip('z-_~')}"
         )
     return found
@@ -61,7 +61,7 @@ class Netplan(NetworkStack):
             return kinds[name], name
         what = f"{name} of section {kinds[name]}" if name in kinds else name
         cause = f"{self.interface} is configured by netplan as {what}, which is not a plain Ethernet or Wi-Fi interface"
-        raise StepError(cause, MANUAL_HINT)
+        raise Failure(cause, MANUAL_HINT)
 
     def files(self, config: InterfaceConfig) -> list[File]:
         everything = netplan_check.definitions(self.board)
@@ -73,7 +73,7 @@ class Netplan(NetworkStack):
         result = netplan_edit.rewrite(owners, kind, name, config, links.drivers(self.board), previous)
         for path in result.changed:
             if not path.startswith(f"{FOLDER}/"):
-                raise StepError(f"{path} also configures {self.interface}", f"move it to {FOLDER}, or remove it")
+                raise Failure(f"{path} also configures {self.interface}", f"move it to {FOLDER}, or remove it")
         changed = {path: f"{MARK} The original: {path}{BACKUP_SUFFIX}\n{text}" for path, text in result.changed.items()}
         before = netplan_check.generate(everything, "netplan rejects the existing configuration", "correct them first")
         after = netplan_check.generate(

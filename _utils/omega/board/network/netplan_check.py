@@ -5,14 +5,14 @@ from __future__ import annotations
 import glob
 import os
 import re
-import subprocess
 import tempfile
 from collections import Counter
 
 from omega.agent.board import Board
-from omega.agent.errors import StepError
 from omega.board.network.secret_files import redact
 from omega.board.network.stack import MANUAL_HINT, InterfaceConfig, ip_version
+from omega.system import process
+from omega.system.errors import Failure
 
 # Of files with the same name, the one in the first directory wins (netplan(5)).
 FOLDERS = ("/etc/netplan", "/run/netplan", "/usr/lib/netplan", "/lib/netplan")
@@ -34,7 +34,7 @@ def definitions(board: Board) -> dict[str, str]:
 def generate(tree: dict[str, str], cause: str, hint: str) -> dict[str, str]:
     """Run the generator on `tree` (path -> text); return path -> text of its output.
 
-    If netplan rejects the input, raise StepError with `cause` and netplan's message. Nothing is logged, because the
+    If netplan rejects the input, raise Failure with `cause` and netplan's message. Nothing is logged, because the
     files contain Wi-Fi keys.
     """
     with tempfile.TemporaryDirectory(dir="/run" if os.access("/run", os.W_OK) else None) as root:
@@ -44,18 +44,14 @@ def generate(tree: dict[str, str], cause: str, hint: str) -> dict[str, str]:
                 os.fchmod(handle.fileno(), 0o600)
                 handle.write(text)
         for argv in _generators(root):
-            try:
-                done = subprocess.run(
-                    argv, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=60,
-                    encoding="utf-8", errors="replace", check=False,
-                )  # fmt: skip
-            except (OSError, subprocess.TimeoutExpired) as error:
-                raise StepError(f"{argv[0]} cannot be run: {error}", "run `netplan generate` on the board") from None
+            done = process.run(argv, 60)
+            if done.aborted:
+                raise Failure(done.error, "run `netplan generate` on the board")
             if done.returncode:
-                output = done.stdout.replace(root, "").strip().splitlines()
+                output = (done.stderr + done.stdout).replace(root, "").strip().splitlines()
                 # netplan 1.x puts warnings (a file's mode, Open vSwitch) before the error.
                 line = next((line for line in output if "rror" in line), output[0] if output else "no reason given")
-                raise StepError(f"{cause}: {redact(line)}", hint)
+                raise Failure(f"{cause}: {redact(line)}", hint)
         return _read(root)
 
 
@@ -102,14 +98,14 @@ def entries(text: str) -> Counter[tuple[str, str, str]]:
 def check_output(
     before: dict[str, str], after: dict[str, str], name: str, config: InterfaceConfig, removed: set[str]
 ) -> None:
-    """Raise StepError if netplan's output changes more than intended, or lacks the static address.
+    """Raise Failure if netplan's output changes more than intended, or lacks the static address.
 
     :param before: path -> text of the current output; `after` is the output with our edit
     :param removed: the values that were removed on purpose
     """
     own = f"/run/systemd/network/10-netplan-{name}.network"
     if own not in after:
-        raise StepError(f"netplan would generate no configuration for {name}", MANUAL_HINT)
+        raise Failure(f"netplan would generate no configuration for {name}", MANUAL_HINT)
     for path, text in before.items():
         if path == own:
             lost = entries(text) - entries(after[path])
@@ -120,7 +116,7 @@ def check_output(
         for section, key, value in sorted(lost):
             if not _is_intended(section, key, value, removed, config):
                 what = f"[{section}] {key}{'=' if key else ''}{redact(value)}".replace("\n", " ")
-                raise StepError(f"netplan's {os.path.basename(path)} would lose {what}", MANUAL_HINT)
+                raise Failure(f"netplan's {os.path.basename(path)} would lose {what}", MANUAL_HINT)
     _check_static(os.path.basename(own), entries(after[own]), config)
 
 
@@ -136,8 +132,8 @@ def _is_intended(section: str, key: str, value: str, removed: set[str], config: 
 
 
 def _check_static(file: str, found: Counter[tuple[str, str, str]], config: InterfaceConfig) -> None:
-    """Raise StepError if a generated file lacks the static address or still enables DHCP."""
+    """Raise Failure if a generated file lacks the static address or still enables DHCP."""
     if any(("Network", "DHCP", value) in found for value in ("yes", "true", "ipv4")):
-        raise StepError(f"netplan would generate a {file} that still enables DHCP", MANUAL_HINT)
+        raise Failure(f"netplan would generate a {file} that still enables DHCP", MANUAL_HINT)
     if ("Network", "Address", config.cidr) not in found:
-        raise StepError(f"netplan would generate a {file} that lacks {config.cidr}", MANUAL_HINT)
+        raise Failure(f"netplan would generate a {file} that lacks {config.cidr}", MANUAL_HINT)

@@ -14,7 +14,6 @@ from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
 from typing import Any
 
-from omega.agent.errors import StepError
 from omega.board.network.stack import (
     CONFLICT_HINT,
     MARK,
@@ -25,6 +24,7 @@ from omega.board.network.stack import (
     is_replaced,
 )
 from omega.board.network.wifi import derive_psk
+from omega.system.errors import Failure
 
 # Options of a default route that are carried over to the new route.
 _CARRIED = {"metric", "mtu", "on-link", "congestion-window", "advertised-receive-window", "advertised-mss"}
@@ -45,12 +45,12 @@ def _yaml() -> Any:
     try:
         import yaml  # netplan.io depends on python3-yaml
     except ImportError:
-        raise StepError("PyYAML is not installed", "install python3-yaml, a dependency of netplan.io") from None
+        raise Failure("PyYAML is not installed", "install python3-yaml, a dependency of netplan.io") from None
     return yaml
 
 
 def load(text: str, path: str) -> Any:
-    """Return the first YAML document of a file as a node, None if it is empty; raise StepError for invalid YAML.
+    """Return the first YAML document of a file as a node, None if it is empty; raise Failure for invalid YAML.
 
     netplan reads the first document only.
     """
@@ -59,9 +59,7 @@ def load(text: str, path: str) -> Any:
         return next(iter(yaml.compose_all(text, Loader=yaml.SafeLoader)), None)
     except yaml.YAMLError as error:
         line = getattr(getattr(error, "problem_mark", None), "line", 0) + 1
-        raise StepError(
-            f"{path} line {line} is invalid YAML: {getattr(error, 'problem', error)}", "correct it"
-        ) from None
+        raise Failure(f"{path} line {line} is invalid YAML: {getattr(error, 'problem', error)}", "correct it") from None
 
 
 def value(node: Any, *keys: str) -> Any:
@@ -79,7 +77,7 @@ def _mapping(node: Any) -> bool:
 
 
 def _check_duplicates(node: Any, path: str, way: list[str]) -> None:
-    """Raise StepError for a duplicate key on the path `way` to a definition, or inside the definition.
+    """Raise Failure for a duplicate key on the path `way` to a definition, or inside the definition.
 
     netplan merges duplicates, whereas `value` returns only the last.
     """
@@ -89,7 +87,7 @@ def _check_duplicates(node: Any, path: str, way: list[str]) -> None:
             continue
         if key.value in seen:
             line = key.start_mark.line + 1
-            raise StepError(f"{path} line {line}: `{key.value}` is a duplicate key", "merge the two entries")
+            raise Failure(f"{path} line {line}: `{key.value}` is a duplicate key", "merge the two entries")
         seen.add(key.value)
         _check_duplicates(item, path, way[1:])
     if not way:
@@ -133,12 +131,12 @@ def _is_default(entry: dict[str, str], path: str) -> bool:
     if entry.get("type", "unicast") != "unicast" or ip_version(entry.get("via", "")) == 6:
         return False
     if not entry.get("via"):
-        raise StepError(
+        raise Failure(
             f"{path} has a default route without `via`, which would conflict with the new route", CONFLICT_HINT
         )
     extra = sorted(set(entry) - _CARRIED - {"to", "via", "table", "type"})
     if extra:
-        raise StepError(f"{path}: `{extra[0]}` of the default route would be lost", CONFLICT_HINT)
+        raise Failure(f"{path}: `{extra[0]}` of the default route would be lost", CONFLICT_HINT)
     return True
 
 
@@ -194,7 +192,7 @@ def rewrite(
     :param texts: path -> text of the existing files, in the order netplan reads them
     :param drivers: interface -> kernel driver ("" for a virtual interface), for all interfaces of the board
     :param own: the current text of our file
-    :raises StepError: with the file and key of a setting that can be neither preserved nor replaced
+    :raises Failure: with the file and key of a setting that can be neither preserved nor replaced
     """
     definition = Definition(texts, kind, name)
     _check_single_interface(definition, config.interface, drivers)
@@ -203,10 +201,10 @@ def rewrite(
     gateways = {entry["via"] for _, entry in defaults}
     if len(gateways) > 1:
         where = ", ".join(sorted({f"{entry['via']} in {path}" for path, entry in defaults}))
-        raise StepError(f"{name} has several default routes ({where})", CONFLICT_HINT)
+        raise Failure(f"{name} has several default routes ({where})", CONFLICT_HINT)
     routes_disabled = definition.scalar("dhcp4-overrides", "use-routes").lower() in _NO
     if routes_disabled and definition.scalar("dhcp4").lower() in _YES and not defaults:
-        raise StepError(f"dhcp4-overrides.use-routes of {name} disables its default route", CONFLICT_HINT)
+        raise Failure(f"dhcp4-overrides.use-routes of {name} disables its default route", CONFLICT_HINT)
     previous = copy.deepcopy(value(load(own, "our file"), "network", kind, name)) if own else None
     result = NetplanEdit(own=_own(definition, config, defaults, previous))
     if previous is not None:
@@ -221,7 +219,7 @@ def rewrite(
         original = load(texts[path], path)
         if new != _yaml().serialize(original, Dumper=_yaml().SafeDumper, width=1000, allow_unicode=True):
             if len(list(_yaml().compose_all(texts[path], Loader=_yaml().SafeLoader))) > 1:
-                raise StepError(
+                raise Failure(
                     f"{path} has several YAML documents, but netplan reads only the first", "remove the others"
                 )
             result.changed[path] = new
@@ -229,7 +227,7 @@ def rewrite(
 
 
 def _check_single_interface(definition: Definition, interface: str, drivers: dict[str, str]) -> None:
-    """Raise StepError if the definition also matches another interface, which would get the same address.
+    """Raise Failure if the definition also matches another interface, which would get the same address.
 
     A pattern that matches a single port is kept, so that the address survives a kernel that renames eth0 to end0.
     """
@@ -248,18 +246,18 @@ def _check_single_interface(definition: Definition, interface: str, drivers: dic
         f"add a copy {definition.name}_{name} with `match: {{name: {name}}}`" for name in others if candidates[name]
     ]
     cause = f"the netplan definition {definition.name} matches {', '.join(others)} as well as {interface}"
-    raise StepError(cause, f"in {paths[-1]}, {', '.join(edits)}, then run the same command again")
+    raise Failure(cause, f"in {paths[-1]}, {', '.join(edits)}, then run the same command again")
 
 
 def _check_wifi_mode(definition: Definition) -> None:
-    """Raise StepError if the interface is not a Wi-Fi client, for example an access point."""
+    """Raise Failure if the interface is not a Wi-Fi client, for example an access point."""
     for path, node in definition.nodes.items():
         points = value(node, "access-points")
         for name, point in _pairs(points):
             mode = value(point, "mode")
             if mode is not None and mode.value != "infrastructure":
                 cause = f"{path}: {definition.name} has mode={mode.value} in {name.value}, so it is not a Wi-Fi client"
-                raise StepError(cause, CONFLICT_HINT)
+                raise Failure(cause, CONFLICT_HINT)
 
 
 def _clear(node: Any, path: str, config: InterfaceConfig, gateways: set[str], every: bool = False) -> set[str]:
@@ -289,14 +287,14 @@ def _clear(node: Any, path: str, config: InterfaceConfig, gateways: set[str], ev
 
 
 def _check_references(node: Any, path: str, removed: set[str]) -> None:
-    """Raise StepError if a remaining route or rule refers to a removed address."""
+    """Raise Failure if a remaining route or rule refers to a removed address."""
     hosts = {item.partition("/")[0] for item in removed if "/" in item}
     for keys in ("routes", "routing-policy"):
         for rule in _items(value(node, keys)):
             for key, found in _entry(rule).items():
                 if key in ("from", "to") and str(found).partition("/")[0] in hosts:
                     cause = f"{path}: `{key}: {found}` in {keys} refers to the old address"
-                    raise StepError(cause, "update or remove the rule")
+                    raise Failure(cause, "update or remove the rule")
 
 
 def _set_wifi_key(definition: Definition, wifi: WifiSettings) -> None:
@@ -308,7 +306,7 @@ def _set_wifi_key(definition: Definition, wifi: WifiSettings) -> None:
         management = value(point, "auth", "key-management")
         if management is not None and management.value != "psk":
             cause = f"{path}: access point {wifi.ssid} has `key-management: {management.value}`"
-            raise StepError(cause, WIFI_HINT)
+            raise Failure(cause, WIFI_HINT)
         for keys in (("password",), ("auth", "password")):
             found = value(point, *keys)
             if found is not None:
@@ -318,7 +316,7 @@ def _set_wifi_key(definition: Definition, wifi: WifiSettings) -> None:
                     found.tag = "tag:yaml.org,2002:str"
                 return
         if not _mapping(point):
-            raise StepError(f"{path}: access point {wifi.ssid} is not a mapping", "write `{}` for an open network")
+            raise Failure(f"{path}: access point {wifi.ssid} is not a mapping", "write `{}` for an open network")
         point.value.append((_scalar("password"), _scalar(wifi.psk)))
         return
 

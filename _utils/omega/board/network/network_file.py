@@ -5,9 +5,9 @@ Source: systemd.network(5). An empty assignment clears the list before it.
 
 from __future__ import annotations
 
-from omega.agent.errors import StepError
 from omega.board.network import ini
 from omega.board.network.stack import CONFLICT_HINT, MARK, InterfaceConfig, ip_version, is_replaced
+from omega.system.errors import Failure
 
 # [DHCP] is the name of [DHCPv4] before systemd 243.
 _DHCP_SECTIONS = ("DHCPv4", "DHCP")
@@ -16,7 +16,7 @@ _DHCP_SECTIONS = ("DHCPv4", "DHCP")
 def rewrite(base: str, path: str, config: InterfaceConfig) -> str:
     """Return the new file. `base` is the text of the active file `path` with its drop-ins, or "" if there is none.
 
-    Raise StepError if it has several default routes for IPv4.
+    Raise Failure if it has several default routes for IPv4.
     """
     sections = ini.parse(base, continued=True)
     if not any(MARK in line for _, _, raw in sections[0].items for line in raw):
@@ -40,7 +40,7 @@ def _default_route(sections: list[ini.IniSection], path: str) -> ini.IniSection 
     """Return the section of the default route, or None. If DHCP has a route metric, add a section that keeps it."""
     routes = [section for section in sections if _is_default_route(section)]
     if len(routes) > 1:
-        raise StepError(f"{path} has {len(routes)} default routes for IPv4", CONFLICT_HINT)
+        raise Failure(f"{path} has {len(routes)} default routes for IPv4", CONFLICT_HINT)
     if routes:
         return routes[0]
     for name in _DHCP_SECTIONS:

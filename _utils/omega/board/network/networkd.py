@@ -13,6 +13,7 @@ from omega.agent.files import File
 from omega.board.network import network_file, supplicant, wifi
 from omega.board.network.secret_files import backup_copy
 from omega.board.network.stack import MARK, InterfaceConfig, NetworkStack, ip_version
+from omega.system import process, systemctl
 
 FOLDER = "/etc/systemd/network"
 FOLDERS = (FOLDER, "/run/systemd/network", "/usr/local/lib/systemd/network", "/usr/lib/systemd/network",
@@ -23,7 +24,7 @@ def status(board: Board, interface: str) -> tuple[str, str]:
     """Return networkd's state of an interface (``configured``, ``unmanaged``, ...) and the path of its active file."""
     if not board.has("networkctl"):
         return "", ""
-    shown = board.shell.run(["networkctl", "status", "--no-pager", "-n0", interface], timeout=15).output
+    shown = process.logged(["networkctl", "status", "--no-pager", "-n0", interface], timeout=15).stdout
     state = re.search(r"^\s*State: .*\((\S+)\)", shown, re.M)
     file = re.search(r"^\s*Network File: (/\S+)", shown, re.M)
     return (state.group(1) if state else ""), (file.group(1) if file else "")
@@ -35,7 +36,7 @@ def resolver(board: Board, dns: tuple[str, ...]) -> list[File]:
     Only IPv4 name servers are replaced.
     """
     path = "/etc/resolv.conf"
-    if os.path.islink(board.path(path)) or not board.shell.run(["systemctl", "is-active", "systemd-resolved"]).code:
+    if os.path.islink(board.path(path)) or systemctl.is_active("systemd-resolved"):
         return []
     old = board.read(path) or ""
     lines = [

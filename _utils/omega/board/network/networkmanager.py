@@ -12,11 +12,12 @@ from __future__ import annotations
 import re
 import uuid
 
-from omega.agent.errors import StepError
 from omega.agent.files import File
 from omega.board.network import keyfile, wifi
 from omega.board.network.secret_files import SecretFile, backup_copy
 from omega.board.network.stack import InterfaceConfig, NetworkStack
+from omega.system import process
+from omega.system.errors import Failure
 
 FOLDER = "/etc/NetworkManager/system-connections"
 GENERATED = "/run/NetworkManager/system-connections"
@@ -38,19 +39,17 @@ class NetworkManager(NetworkStack):
         if not self.board.has("nmcli"):
             return 0, "", ""
         fields = ["nmcli", "-g", "GENERAL.STATE,GENERAL.CON-UUID", "device", "show", self.interface]
-        result = self.board.shell.run(fields, timeout=15)
-        lines = result.output.splitlines()
-        number = re.match(r"\d+", lines[0]) if lines and not result.code else None
+        result = process.logged(fields, timeout=15)
+        lines = result.stdout.splitlines()
+        number = re.match(r"\d+", lines[0]) if lines and not result.returncode else None
         if not number or "externally" in lines[0]:
             return 0, "", ""
         connection = lines[1].strip() if len(lines) > 1 else ""
         return int(number.group()), connection, self._file(connection) if connection else ""
 
     def _file(self, connection: str) -> str:
-        shown = self.board.shell.run(
-            ["nmcli", "-t", "-e", "no", "-f", "UUID,FILENAME", "connection", "show"], timeout=15
-        )
-        return next((line.partition(":")[2] for line in shown.output.splitlines() if line.startswith(connection)), "")
+        shown = process.logged(["nmcli", "-t", "-e", "no", "-f", "UUID,FILENAME", "connection", "show"], timeout=15)
+        return next((line.partition(":")[2] for line in shown.stdout.splitlines() if line.startswith(connection)), "")
 
     @property
     def path(self) -> str:
@@ -97,7 +96,7 @@ class NetworkManager(NetworkStack):
         if connection or (config.wireless and not config.wifi):
             cause = f"the profile of {self.interface} ({path or connection or 'none'}) cannot be read as a keyfile"
             hint = "set network.wifi in the site file" if config.wireless else "run `nmcli connection migrate`"
-            raise StepError(cause, hint)
+            raise Failure(cause, hint)
         return keyfile.default_profile(config), self.path
 
     def activate(self, config: InterfaceConfig) -> list[list[str]]:

@@ -6,13 +6,13 @@ import ipaddress
 from dataclasses import dataclass
 
 from omega.agent.board import Board
-from omega.agent.errors import StepError
 from omega.agent.files import File
 from omega.agent.step import Diff, Step
 from omega.board import identity
 from omega.board.network import interface as node_addresses
 from omega.board.network import links
 from omega.system import arp
+from omega.system.errors import Failure
 
 MARKER = "/var/lib/rpiomega/renumbering"  # on the master
 
@@ -52,7 +52,7 @@ def probe_addresses(interface: str, addresses: list[str]) -> dict[str, str]:
     try:
         return arp.probe(interface, links.mac(interface), addresses)
     except OSError as error:
-        raise StepError(f"cannot send ARP packets on {interface}: {error.strerror}", "check the cable") from None
+        raise Failure(f"cannot send ARP packets on {interface}: {error.strerror}", "check the cable") from None
 
 
 @dataclass

@@ -7,15 +7,17 @@ import json
 import os
 import pkgutil
 import secrets
+import shlex
 import stat
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from omega.agent import files
 from omega.agent.board import Board
+from omega.agent.files import File
 from omega.board.network import guard, links
 from omega.board.network.stack import InterfaceConfig, NetworkStack
+from omega.system import files, process, systemctl
 
 FOLDER, PYTHON = guard.FOLDER, guard.PYTHON
 TIMER = "rpiomega-network-rollback"
@@ -51,7 +53,7 @@ def outcome(board: Board) -> dict[str, Any]:
     return json.loads(board.read(f"{FOLDER}/outcome.json") or "{}")
 
 
-def arm(board: Board, stack: NetworkStack, config: InterfaceConfig, changed: list[files.File], timeout: int) -> str:
+def arm(board: Board, stack: NetworkStack, config: InterfaceConfig, changed: list[File], timeout: int) -> str:
     """Save the current files and start a timer that restores them in `timeout` seconds; return the change's token."""
     token = secrets.token_hex(8)
     data = {
@@ -68,18 +70,17 @@ def arm(board: Board, stack: NetworkStack, config: InterfaceConfig, changed: lis
         "boot": stack.boot(),
     }
     os.makedirs(FOLDER, mode=0o700, exist_ok=True)
-    files.write(f"{FOLDER}/guard.py", pkgutil.get_data(guard.__name__, "guard.py") or b"", mode=0o600)
+    files.rewrite(f"{FOLDER}/guard.py", pkgutil.get_data(guard.__name__, "guard.py") or b"", mode=0o600)
     _stop_timer(board)
-    after = ["systemd-run", "--quiet", "--collect", f"--unit={TIMER}", f"--on-active={timeout}"]
-    after += ["--timer-property=AccuracySec=1s", PYTHON, "-I", f"{FOLDER}/guard.py", "rollback"]
+    timer = systemctl.transient([PYTHON, "-I", f"{FOLDER}/guard.py", "rollback"], f"--unit={TIMER}", delay=timeout)
     hint = "run `systemd-run --on-active=9 true` on the board to see the error"
     # Start the timer first: it has no effect until pending.json exists.
-    board.shell.must(after, hint)
-    files.write(guard.UNIT, UNIT_TEXT, mode=0o644)
+    process.must(timer, hint)
+    files.rewrite(guard.UNIT, UNIT_TEXT, mode=0o644)
     os.makedirs(os.path.dirname(guard.WANTS), exist_ok=True)
     if not os.path.lexists(guard.WANTS):
         os.symlink(guard.UNIT, guard.WANTS)
-    files.write(f"{FOLDER}/pending.json", json.dumps(data), mode=0o600)
+    files.rewrite(f"{FOLDER}/pending.json", json.dumps(data), mode=0o600)
     return token
 
 
@@ -94,14 +95,14 @@ def _snapshot(board: Board, path: str) -> dict[str, Any]:
 
 def activate_command() -> str:
     """Return the shell command that activates the new configuration one second later, in a transient unit."""
-    options = f"--quiet --collect --unit={ACTIVATE_UNIT} --on-active=1 --timer-property=AccuracySec=100ms"
-    return f"systemd-run {options} {PYTHON} -I {FOLDER}/guard.py activate"
+    activate = [PYTHON, "-I", f"{FOLDER}/guard.py", "activate"]
+    return shlex.join(systemctl.transient(activate, f"--unit={ACTIVATE_UNIT}", delay=1))
 
 
 def roll_back(board: Board) -> None:
     """Restore the old configuration now."""
     argv = [PYTHON, "-I", f"{FOLDER}/guard.py", "rollback"]
-    board.shell.must(argv, "see this node's log", timeout=180, finish=True)
+    process.must(argv, timeout=180, finish=True)
     _stop_timer(board)
 
 
@@ -114,7 +115,7 @@ def disarm(board: Board) -> None:
 
 
 def _stop_timer(board: Board) -> None:
-    board.shell.run(["systemctl", "stop", "--quiet", f"{TIMER}.timer"], timeout=20)
+    systemctl.run("stop", "--quiet", f"{TIMER}.timer", timeout=20)
 
 
 @contextmanager

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from omega.agent.board import Board, read_file
+from omega.agent.board import Board
 from omega.agent.files import File
 from omega.agent.step import Diff
 from omega.system.files import BACKUP_SUFFIX
@@ -28,7 +28,7 @@ class SecretFile(File):
 
     def diff(self, board: Board) -> Diff:
         """Return the redacted difference from the file on the board."""
-        old = read_file(board.path(self.path))
+        old = board.read(self.path)
         if self.text is None or old == self.text:
             return super().diff(board)
         diff = Diff()

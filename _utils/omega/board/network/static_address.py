@@ -14,7 +14,6 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Optional
 
 from omega.agent.board import Board
-from omega.agent.errors import StepError
 from omega.agent.files import File, apply_all
 from omega.agent.step import Diff, Step
 from omega.board import service
@@ -25,7 +24,8 @@ from omega.board.network.networkd import Networkd
 from omega.board.network.networkmanager import NetworkManager
 from omega.board.network.stack import MANUAL_HINT, MARK, InterfaceConfig, NetworkStack, WifiSettings
 from omega.board.salt import minion
-from omega.system import arp
+from omega.system import arp, systemctl
+from omega.system.errors import Failure
 from omega.system.polling import until_clear
 
 STACKS = (NetworkManager, Netplan, Networkd, Dhcpcd)
@@ -71,14 +71,14 @@ class NetworkStatus:
 
 
 def detect_stack(board: Board, interface: str) -> NetworkStack:
-    """Return the stack that configures an interface; raise StepError unless exactly one supported stack does."""
+    """Return the stack that configures an interface; raise Failure unless exactly one supported stack does."""
     owners = [stack for stack in (kind(board, interface) for kind in STACKS) if stack.owns()]
     if len(owners) > 1:
         cause = f"{' and '.join(stack.name for stack in owners)} both configure {interface}"
-        raise StepError(cause, "disable one of them (`systemctl disable --now ...`)")
+        raise Failure(cause, "disable one of them (`systemctl disable --now ...`)")
     if not owners:
         cause = f"{interface} is configured by none of {', '.join(kind.name for kind in STACKS)}"
-        raise StepError(cause, f"switch to one of them (ifupdown is not supported), or {MANUAL_HINT}")
+        raise Failure(cause, f"switch to one of them (ifupdown is not supported), or {MANUAL_HINT}")
     return owners[0]
 
 
@@ -97,10 +97,10 @@ def resolve_pending(board: Board) -> bool:
     return False
 
 
-def leftover_lease_error(interface: str, leased: list[links.Address]) -> StepError:
+def leftover_lease_error(interface: str, leased: list[links.Address]) -> Failure:
     """Return the error for a DHCP lease that persists although the configuration is static."""
     cause = f"{interface} has {', '.join(map(str, leased))} in addition to the static address"
-    return StepError(
+    return Failure(
         cause, "disable the DHCP client (`pgrep -a dhc` on the board lists it), then run the bootstrap again"
     )
 
@@ -152,7 +152,7 @@ class ConfigureNetwork(Step[NetworkResult]):
         links.check_supported(board, interface)
         gateway = self.gateway or next((via for via, name in links.default_routes(board) if name == interface), "")
         if not gateway:
-            raise StepError(f"{interface} has no default gateway", "set network.gateway in the site file")
+            raise Failure(f"{interface} has no default gateway", "set network.gateway in the site file")
         wifi = self.wifi if links.wireless(interface) else None
         self.config = InterfaceConfig(
             interface, self.address, self.prefix, gateway, tuple(self.dns or [gateway]),
@@ -160,7 +160,7 @@ class ConfigureNetwork(Step[NetworkResult]):
         )  # fmt: skip
         if ipaddress.ip_address(gateway) not in self.config.network:
             cause = f"the gateway {gateway} is not in {self.config.network}"
-            raise StepError(cause, "correct the node's address, network.prefix or network.gateway in the site file")
+            raise Failure(cause, "correct the node's address, network.prefix or network.gateway in the site file")
         self.stack = detect_stack(board, interface)
         board.log(f"network stack: {self.stack.name} on {interface}")  # a bug report needs it if the board is lost
         self._result = replace(self._result, stack=self.stack.name, interface=interface)
@@ -196,7 +196,7 @@ class ConfigureNetwork(Step[NetworkResult]):
             same = ipaddress.ip_address(config.address) in found.network
             if found.dynamic and same and found.prefix != config.prefix:
                 cause = f"the DHCP server assigns prefix /{found.prefix}, but the site file has /{config.prefix}"
-                raise StepError(cause, f"set network.prefix to {found.prefix}, or correct the DHCP server")
+                raise Failure(cause, f"set network.prefix to {found.prefix}, or correct the DHCP server")
 
     def _check_address_free(self) -> None:
         config = self.config
@@ -206,10 +206,10 @@ class ConfigureNetwork(Step[NetworkResult]):
             other = links.with_mac(holders[config.address])
             if other:
                 cause = f"{other} of this board already has {config.address} on the same network"
-                raise StepError(cause, f"set `interface: {other}`, or give the node another address")
+                raise Failure(cause, f"set `interface: {other}`, or give the node another address")
             cause = f"{config.address} is already in use by {holders[config.address]}"
             hint = f"give the node another address, or find that device (`ip neigh show {config.address}`)"
-            raise StepError(cause, hint)
+            raise Failure(cause, hint)
         self._check_gateway(holders)
 
     def _check_gateway(self, holders: dict[str, str]) -> None:
@@ -219,7 +219,7 @@ class ConfigureNetwork(Step[NetworkResult]):
             cause = f"the gateway {gateway} does not reply on {self.config.interface}"
             now = [via for via, name in links.default_routes(self.board) if name == self.config.interface]
             hint = f"the current gateway is {now[0]}" if now and now[0] != gateway else "check that the router is on"
-            raise StepError(cause, f"check network.gateway in the site file; {hint}")
+            raise Failure(cause, f"check network.gateway in the site file; {hint}")
 
     def _probe(self, addresses: list[str], stop_early: bool, sender: str = arp.UNSPECIFIED) -> dict[str, str]:
         interface = self._probe_interface()
@@ -230,7 +230,7 @@ class ConfigureNetwork(Step[NetworkResult]):
             return arp.probe(interface, links.mac(interface), addresses, sender, stop_early)
         except OSError as error:
             cause = f"cannot send ARP packets on {interface}: {error.strerror}"
-            raise StepError(cause, "check the cable or the Wi-Fi connection") from None
+            raise Failure(cause, "check the cable or the Wi-Fi connection") from None
 
     def _probe_interface(self) -> str:
         """Return the interface to probe from. If Wi-Fi is not connected yet, use another on the same network."""
@@ -268,11 +268,11 @@ class ConfigureNetwork(Step[NetworkResult]):
         for file in self._files():
             if file.diff(self.board):
                 rollback.roll_back(self.board)
-                raise StepError(f"{file.path} still differs after it was written", "see this node's log")
-        timer = self.board.shell.run(["systemctl", "is-active", f"{rollback.TIMER}.timer"])
-        if timer.code:
+                raise Failure(f"{file.path} still differs after it was written", "see this node's log")
+        timer = systemctl.query("is-active", f"{rollback.TIMER}.timer")
+        if timer.returncode:
             rollback.roll_back(self.board)
-            raise StepError(f"the rollback timer is not running ({timer.last})", "see this node's log")
+            raise Failure(f"the rollback timer is not running ({timer.error})", "see this node's log")
         self._result = replace(self._result, remaining=self._result.timeout - (time.monotonic() - self._armed))
 
     def result(self) -> NetworkResult:
@@ -298,20 +298,20 @@ class NetworkConfirm(Step[None]):
     def apply(self) -> None:
         # If the address is unchanged, the workstation may reconnect before the activation, which needs the lock.
         if until_clear(self._awaits_activation, ACTIVATION_TIMEOUT):
-            raise StepError("the address change was not started", "run the bootstrap again")
+            raise Failure("the address change was not started", "run the bootstrap again")
         with rollback.locked():
             change = rollback.pending(self.board)
             if not change or change["token"] != self.token:
                 why = rollback.outcome(self.board).get("why", "another run has replaced the change")
-                raise StepError(f"the confirmation came too late: {why}", "run the bootstrap again")
+                raise Failure(f"the confirmation came too late: {why}", "run the bootstrap again")
             address, _, prefix = change["target"].partition("/")
             reached = links.ssh_server_address()
             if reached and reached != address:
-                raise StepError(f"the board was reached at {reached}, not at {address}", "see this node's log")
+                raise Failure(f"the board was reached at {reached}, not at {address}", "see this node's log")
             current = links.addresses(self.board, change["interface"])
             if not any((found.address, found.prefix) == (address, int(prefix)) for found in current):
                 now = ", ".join(map(str, current)) or "none"
-                raise StepError(f"{change['interface']} has {now}, not {change['target']}", "see this node's log")
+                raise Failure(f"{change['interface']} has {now}, not {change['target']}", "see this node's log")
             self._check_no_lease(change["interface"])
             self._check_default_route(change["gateway"], change["interface"])
             rollback.disarm(self.board)
@@ -321,7 +321,7 @@ class NetworkConfirm(Step[None]):
         return change is not None and change["token"] == self.token and not change.get("began")
 
     def _check_no_lease(self, interface: str) -> None:
-        """Raise StepError if a DHCP lease persists: every later run would report a change."""
+        """Raise Failure if a DHCP lease persists: every later run would report a change."""
 
         def leased() -> list[links.Address]:
             return [found for found in links.addresses(self.board, interface) if found.dynamic]
@@ -331,14 +331,14 @@ class NetworkConfirm(Step[None]):
             raise leftover_lease_error(interface, left)
 
     def _check_default_route(self, gateway: str, interface: str) -> None:
-        """Raise StepError if the default route is missing. A workstation in the same network would not notice."""
+        """Raise Failure if the default route is missing. A workstation in the same network would not notice."""
         if until_clear(lambda: (gateway, interface) not in links.default_routes(self.board), SETTLE_TIMEOUT):
             hint = f"remove the setting that suppresses the route, such as never-default or nogateway, or {MANUAL_HINT}"
-            raise StepError(f"{interface} has no default route via {gateway}", hint)
+            raise Failure(f"{interface} has no default route via {gateway}", hint)
 
     def verify(self) -> None:
         if rollback.pending(self.board):
-            raise StepError("the change is still not confirmed", "see this node's log")
+            raise Failure("the change is still not confirmed", "see this node's log")
 
 
 def read_network_status(board: Board, token: str = "", interface: str = "", address: str = "") -> NetworkStatus:

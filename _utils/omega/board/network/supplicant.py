@@ -9,12 +9,13 @@ import os
 import re
 
 from omega.agent.board import Board
-from omega.agent.errors import StepError
 from omega.agent.files import File
 from omega.board.network import links
 from omega.board.network.secret_files import SecretFile, backup_copy
 from omega.board.network.stack import MARK, WIFI_HINT, InterfaceConfig, WifiSettings
 from omega.board.network.wifi import derive_psk
+from omega.system import systemctl
+from omega.system.errors import Failure
 
 FOLDER = "/etc/wpa_supplicant"
 # Raspberry Pi OS before bookworm: dhcpcd starts wpa_supplicant itself, with the first of the two files that exists.
@@ -59,7 +60,7 @@ def _value(block: str, key: str) -> str:
 def edit(text: str, source: str, wifi: WifiSettings) -> str:
     """Return `text`, read from `source`, with the site's wireless network added or updated.
 
-    Raise StepError if an existing entry for this network does not use a pre-shared key.
+    Raise Failure if an existing entry for this network does not use a pre-shared key.
     """
     psk_line = f"psk={wifi.psk}"
     for found in _BLOCK.finditer(text):
@@ -69,7 +70,7 @@ def edit(text: str, source: str, wifi: WifiSettings) -> str:
         management = (_value(block, "key_mgmt") or "WPA-PSK").split()
         if "WPA-PSK" not in management:
             cause = f"{source}: key_mgmt={' '.join(management)} of {wifi.ssid} would be lost"
-            raise StepError(cause, WIFI_HINT)
+            raise Failure(cause, WIFI_HINT)
         psk = _value(block, "psk")
         if psk != wifi.psk and derive_psk(psk.strip('"'), wifi.ssid) != wifi.psk:
             lines = [line for line in block.splitlines() if not re.match(r"\s*psk\s*=", line)]
@@ -115,7 +116,7 @@ def restore(board: Board, interface: str) -> list[list[str]]:
     if os.path.exists(HOOK) or not links.wireless(interface):
         return []
     unit = _unit(interface)
-    running = not board.shell.run(["systemctl", "is-active", unit]).code
+    running = systemctl.is_active(unit)
     # The unit may not exist, so ignore a failure to stop it.
     return [*boot(board, interface), ["systemctl", "restart", unit] if running else ["-systemctl", "stop", unit]]
 
@@ -125,5 +126,5 @@ def boot(board: Board, interface: str) -> list[list[str]]:
     if os.path.exists(HOOK) or not links.wireless(interface):
         return []
     unit = _unit(interface)
-    disabled = board.shell.run(["systemctl", "is-enabled", unit]).last == "disabled"
+    disabled = systemctl.query("is-enabled", unit).stdout.strip() == "disabled"
     return [["systemctl", "disable", "--quiet", "--now", unit]] if disabled else []

@@ -10,12 +10,12 @@ from dataclasses import dataclass, field
 from typing import Annotated
 
 from omega.agent.board import Board
-from omega.agent.errors import StepError
 from omega.agent.step import Diff, Step
-from omega.board import apt, identity
+from omega.board import identity
 from omega.board.network import links, wireguard
 from omega.board.network.wireguard import TunnelPeer
-from omega.system import layout
+from omega.system import apt, layout, process
+from omega.system.errors import Failure
 from omega.system.schema import Ipv4Address, Matches
 
 PublicKey = Annotated[str, Matches(r"[A-Za-z0-9+/]{42}[AEIMQUYcgkosw048]=")]  # 32 bytes in base64
@@ -36,13 +36,13 @@ class TunnelKey(Step[PublicKey]):
 
     def check(self) -> Diff:
         self._check_routes()
-        diff = Diff([f"install {package}" for package in apt.missing(self.board, self._packages())])
+        diff = Diff([f"install {package}" for package in apt.missing(self._packages())])
         if diff or not wireguard.public_key():
             diff.add("generate a WireGuard key, unless there is one")
         return diff
 
     def apply(self) -> None:
-        apt.install(self.board, self._packages())
+        apt.install(self._packages())
         if not wireguard.public_key():
             wireguard.generate_key()
 
@@ -52,7 +52,7 @@ class TunnelKey(Step[PublicKey]):
     def _packages(self) -> list[str]:
         board = self.board
         has_module = board.exists("/sys/module/wireguard") or (
-            board.has("modinfo") and not board.shell.run(["modinfo", "--filename", "wireguard"]).code
+            board.has("modinfo") and not process.logged(["modinfo", "--filename", "wireguard"]).returncode
         )
         return ["wireguard-tools"] if has_module else ["wireguard-tools", "wireguard-go"]
 
@@ -64,7 +64,7 @@ class TunnelKey(Step[PublicKey]):
             for route in self.routes:
                 if user != wireguard.INTERFACE and _overlap(network, route):
                     cause = f"{route} is routed into the tunnel, but overlaps {network} of {user}"
-                    raise StepError(cause, "change wireguard.network in the site file, or renumber that network")
+                    raise Failure(cause, "change wireguard.network in the site file, or renumber that network")
 
 
 def _overlap(first: str, second: str) -> bool:
@@ -118,7 +118,7 @@ def probe_tunnel(board: Board, addresses: list[str], timeout: float = 0.0) -> li
             silent[:] = [address for address, up in zip(silent, list(pool.map(_responds, silent))) if not up]
         return not silent, silent
 
-    with contextlib.suppress(StepError):  # the workstation reports the addresses
+    with contextlib.suppress(Failure):  # the workstation reports the addresses
         board.wait("the tunnel", probe, timeout, "")
     return silent
 

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from omega.agent.files import File
 from omega.agent.step import Diff, Step
+from omega.system import process
 
 CONFIG = "/etc/NetworkManager/conf.d/zz-rpiomega-veth.conf"
 TEXT = """# Written by rpiomega. The interfaces of containers belong to Docker.
@@ -33,4 +34,4 @@ class UnmanageVeth(Step[None]):
     def apply(self) -> None:
         File(CONFIG, TEXT, mode=0o644).apply(self.board)
         # This fails if NetworkManager is not running, and then it reads the file at its start.
-        self.board.shell.run(["nmcli", "general", "reload", "conf"], timeout=30)
+        process.logged(["nmcli", "general", "reload", "conf"], timeout=30)

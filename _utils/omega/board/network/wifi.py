@@ -9,6 +9,7 @@ from omega.agent.board import Board
 from omega.agent.files import File
 from omega.board.network import guard
 from omega.board.network.stack import MARK, InterfaceConfig, WifiSettings
+from omega.system import process
 
 
 def derive_psk(passphrase: str, ssid: str) -> str:
@@ -27,10 +28,10 @@ def _managed(board: Board, interface: str) -> bool:
     """Return whether NetworkManager runs and manages an interface."""
     if not board.has("nmcli"):
         return False
-    shown = board.shell.run(["nmcli", "-g", "GENERAL.STATE", "device", "show", interface], timeout=15)
-    state = re.match(r"\d+", shown.output)
+    shown = process.logged(["nmcli", "-g", "GENERAL.STATE", "device", "show", interface], timeout=15)
+    state = re.match(r"\d+", shown.stdout)
     # nm-device-state: 10 is unmanaged; a managed device whose radio is off has 20 (unavailable).
-    return not shown.code and state is not None and int(state.group()) > 10
+    return not shown.returncode and state is not None and int(state.group()) > 10
 
 
 def country_commands(board: Board, config: InterfaceConfig) -> list[list[str]]:

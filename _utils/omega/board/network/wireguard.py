@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from omega.board.network import address_ranges
-from omega.system import files, formats, process
+from omega.system import files, formats, process, systemctl
 from omega.system.errors import Failure
 
 INTERFACE = "wg-rpiomega"
@@ -160,7 +160,7 @@ def pending(config: str) -> list[str]:
     :raises Failure: the node has no key
     """
     changes = [f"write {path}" for path, file in _files(config).items() if files.read(path) != file.text]
-    if process.run(["systemctl", "is-enabled", UNIT], TIMEOUT).returncode:
+    if not systemctl.is_enabled(UNIT):
         changes.append(f"enable {UNIT}")
     shown = process.run(["wg", "show", INTERFACE, "allowed-ips"], TIMEOUT)
     desired = re.findall(r"PublicKey = (\S+)\nAllowedIPs = (\S+)", config)
@@ -181,8 +181,8 @@ def configure(config: str) -> list[str]:
     if changes:
         for path, file in _files(config).items():
             files.write(path, file.text, file.mode)
-        _run("systemctl", "enable", UNIT)  # also reloads systemd
-        _run("systemctl", "restart" if f"restart {UNIT}" in changes else "reload-or-restart", UNIT)
+        systemctl.must("enable", UNIT)  # also reloads systemd
+        systemctl.must("restart" if f"restart {UNIT}" in changes else "reload-or-restart", UNIT)
     return changes
 
 

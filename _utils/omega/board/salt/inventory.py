@@ -8,11 +8,11 @@ from dataclasses import dataclass
 from typing import Any
 
 from omega.agent.board import Board
-from omega.agent.errors import StepError
 from omega.board.formula import formula_tree
 from omega.board.salt import salt_onedir, salt_pip, saltkeys
 from omega.board.salt.salt_onedir import AptRepository
 from omega.system import job
+from omega.system.errors import Failure
 
 SERVED = "/srv/rpiomega/served"  # files that the master serves to all nodes
 # Cached checksums of the served files: hashing a large archive on each run would take seconds.
@@ -111,7 +111,7 @@ def _salt_kind(board: Board, spec: SaltSpec) -> SaltKind:
 def _choose_kind(board: Board, source: str, package: str, pip: dict[str, Any], repository: AptRepository) -> str:
     if source == "pip" and package:
         hint = "remove them (`apt-get purge 'salt-*'`) or set salt.source to onedir in the site file"
-        raise StepError(f"Salt {package} is installed from packages, but salt.source is pip", hint)
+        raise Failure(f"Salt {package} is installed from packages, but salt.source is pip", hint)
     if source != "auto":
         return source
     if package or pip:

@@ -8,12 +8,12 @@ import os
 from dataclasses import dataclass
 
 from omega.agent.board import Board
-from omega.agent.errors import StepError
 from omega.agent.step import Diff, Step
 from omega.board import service
 from omega.board.salt import saltkeys
 from omega.board.salt.eviction import block_file
-from omega.system import files
+from omega.system import files, process
+from omega.system.errors import Failure
 
 PUBLISH_PORT = 4505
 ACCEPT_ATTEMPTS = 3
@@ -41,7 +41,7 @@ def read_minion_keys(board: Board, fingerprints: dict[str, str], timeout: float 
         missing = [name for name, own in fingerprints.items() if own and own not in keys[name].values()]
         return not missing, missing
 
-    with contextlib.suppress(StepError):  # the workstation reports a timeout for each node
+    with contextlib.suppress(Failure):  # the workstation reports a timeout for each node
         board.wait("the minions' keys", probe, timeout, "")
     return keys
 
@@ -67,7 +67,7 @@ class AcceptKeys(Step[list[str]]):
             # A single call for all keys: salt-key takes seconds to start on a board.
             if pending := self._pending():
                 command = ["salt-key", "--yes", "--accept", ",".join(pending)]
-                self.board.shell.must(command, "see `salt-key -L` on the master", timeout=180)
+                process.must(command, "see `salt-key -L` on the master", timeout=180)
                 os.sync()  # Salt does not sync, and a power cut would leave an empty key file
 
     def result(self) -> list[str]:
@@ -99,7 +99,7 @@ class DeleteKey(Step[None]):
 
     def apply(self) -> None:
         command = ["salt-key", "--yes", "--delete", self.name]
-        self.board.shell.must(command, f"on the master: sudo salt-key -d {self.name}", timeout=180)
+        process.must(command, f"on the master: sudo salt-key -d {self.name}", timeout=180)
 
 
 @dataclass
@@ -130,7 +130,7 @@ def read_host_keys(board: Board, names: list[str]) -> dict[str, list[str]]:
     command = ["salt", "--out=json", "--out-indent=-1", "--list", ",".join(names)]  # one line for each minion
     command += ["ssh.host_keys", "private=False", "certs=False"]
     host_keys = {}
-    for line in board.shell.run(command, timeout=240).output.splitlines():
+    for line in process.logged(command, timeout=240).stdout.splitlines():
         # Salt's warnings are not JSON, and the result of a minion that is down is a sentence.
         with contextlib.suppress(ValueError, AttributeError):
             for name, keys in json.loads(line).items():
@@ -154,7 +154,7 @@ def wait_for_minions(board: Board, addresses: dict[str, str], names: list[str], 
         unresponsive[:] = _disconnected(board, addresses, names) or _ping_failures(board, names)
         return not unresponsive, unresponsive
 
-    with contextlib.suppress(StepError):  # the workstation reports a timeout for each node
+    with contextlib.suppress(Failure):  # the workstation reports a timeout for each node
         board.wait("the minions to respond", probe, timeout, "")
     return unresponsive
 
@@ -162,7 +162,7 @@ def wait_for_minions(board: Board, addresses: dict[str, str], names: list[str], 
 def _disconnected(board: Board, addresses: dict[str, str], names: list[str]) -> list[str]:
     """Return the minions that certainly have no connection to the master's publisher."""
     command = ["ss", "-Htn", "state", "established", f"( sport = :{PUBLISH_PORT} )"]
-    lines = board.shell.run(command).output.replace("[::ffff:", "").replace("]", "").splitlines()
+    lines = process.logged(command).stdout.replace("[::ffff:", "").replace("]", "").splitlines()
     peers = {line.split()[-1].rpartition(":")[0] for line in lines if line.strip()}
     if not peers <= set(addresses.values()):
         return []  # a node with Ethernet and Wi-Fi may connect from its other address
@@ -171,5 +171,5 @@ def _disconnected(board: Board, addresses: dict[str, str], names: list[str]) -> 
 
 def _ping_failures(board: Board, names: list[str]) -> list[str]:
     command = ["salt", "--out=txt", "--timeout=3", "--list", ",".join(names), "test.ping"]
-    lines = board.shell.run(command, timeout=120).output.splitlines()
+    lines = process.logged(command, timeout=120).stdout.splitlines()
     return [name for name in names if f"{name}: True" not in lines]

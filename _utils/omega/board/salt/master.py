@@ -9,13 +9,13 @@ import re
 from dataclasses import dataclass, field
 from typing import Any
 
-from omega.agent.errors import StepError
 from omega.agent.files import File, apply_all
 from omega.agent.step import Diff, Step
 from omega.board import service
 from omega.board.formula import site_tree
 from omega.board.salt import salt_config, saltkeys
-from omega.system import layout
+from omega.system import layout, process
+from omega.system.errors import Failure
 
 UNIT = "salt-master.service"
 # Settings that the formula requires; the user may override the others in our file.
@@ -149,7 +149,7 @@ class Master(Step[str]):
         return [f"{layout.SITE_FOLDER}/salt", *(path for path in formulas if os.path.isdir(self.board.path(path)))]
 
     def _effective_settings(self) -> dict[str, Any]:
-        """Return the master's essential settings and `user`. Raise StepError if another file is unsafe or conflicts.
+        """Return the master's essential settings and `user`. Raise Failure if another file is unsafe or conflicts.
 
         Our file must be up to date. Salt is asked only once, because that takes seconds.
         """
@@ -160,7 +160,7 @@ class Master(Step[str]):
         )
         if settings and "roots" not in settings["fileserver_backend"]:
             cause = "the master cannot serve the formula: fileserver_backend lacks roots"
-            raise StepError(cause, salt_config.remove_hint("master", "fileserver_backend"))
+            raise Failure(cause, salt_config.remove_hint("master", "fileserver_backend"))
         self._settings = settings
         return settings
 
@@ -180,12 +180,12 @@ class Master(Step[str]):
             # Salt's packages run the master as an unprivileged user, who has to write the secrets.
             hint = f"check that the user {user} (Salt's `user` option) exists"
             # With -R: files from a backup were written before Salt's package created that user.
-            self.board.shell.must(["chown", "-R", f"{user}:", folder], hint)
+            process.must(["chown", "-R", f"{user}:", folder], hint)
 
     def verify(self) -> None:
         super().verify()
         if not self.result():
-            raise StepError("the master has no key", f"see `journalctl -u {UNIT}` on the master")
+            raise Failure("the master has no key", f"see `journalctl -u {UNIT}` on the master")
 
     def result(self) -> str:
         return saltkeys.fingerprint(self.board.read(saltkeys.MASTER_PUB))

@@ -5,11 +5,12 @@ from __future__ import annotations
 import os
 from dataclasses import dataclass
 
-from omega.agent.errors import StepError
 from omega.agent.files import File, apply_all
 from omega.agent.step import Diff, Step
 from omega.board import mark, service
 from omega.board.salt import salt_config, saltkeys
+from omega.system import systemctl
+from omega.system.errors import Failure
 
 CONF = mark.MINION
 UNIT = "salt-minion.service"
@@ -110,11 +111,11 @@ class Minion(Step[str]):
         if self.new_master:
             return
         cause = f"this minion belongs to another master (key {self._other_master()}, ours is {self.master_finger})"
-        raise StepError(cause, "to move it to this master, run the bootstrap with --new-master")
+        raise Failure(cause, "to move it to this master, run the bootstrap with --new-master")
 
     def _check_overrides(self) -> None:
         """
-        Raise StepError if another file overrides ours, which must be up to date. Asks Salt once: it takes seconds.
+        Raise Failure if another file overrides ours, which must be up to date. Asks Salt once: it takes seconds.
         """
         if not self._overrides_checked:
             salt_config.check_effective(self.board, self.kind, "minion", ESSENTIAL)
@@ -148,7 +149,7 @@ class Minion(Step[str]):
     def verify(self) -> None:
         super().verify()
         if not self.result():
-            raise StepError("the minion has no key", f"see `journalctl -u {UNIT}` on the board")
+            raise Failure("the minion has no key", f"see `journalctl -u {UNIT}` on the board")
 
     def result(self) -> str:
         return saltkeys.fingerprint(self.board.read(saltkeys.MINION_PUB))
@@ -164,7 +165,7 @@ class RestartMinion(Step[None]):
         return Diff([f"restart {UNIT}"])
 
     def apply(self) -> None:
-        self.board.shell.run(["systemctl", "restart", UNIT], timeout=service.START_TIMEOUT)
+        systemctl.run("restart", UNIT, timeout=service.START_TIMEOUT)
 
     def verify(self) -> None:
         """Do nothing: only the master can tell whether the minion responds."""

@@ -10,11 +10,10 @@ from dataclasses import dataclass
 from typing import Any, Optional
 
 from omega.agent.board import Board
-from omega.agent.errors import StepError
 from omega.agent.files import File, apply_all
-from omega.board import apt
+from omega.board import apt_repository
 from omega.board.docker import packages as docker_packages
-from omega.system import apt_sources, layout, openpgp
+from omega.system import apt, apt_sources, layout, openpgp
 from omega.system.errors import Failure
 from omega.system.vendor import parse_version
 
@@ -64,22 +63,22 @@ class Preinstall:
     docker: Optional[VendorDocker] = None
 
 
-def docker_repository(board: Board, docker: VendorDocker) -> apt.Repository | None:
+def docker_repository(board: Board, docker: VendorDocker) -> apt_repository.Repository | None:
     """Return Docker's repository. None leaves Docker to its states, as on a board that has an engine already."""
     codename = board.release().get("VERSION_CODENAME", "")
     uri = docker.uris.get(codename)
-    if not uri or board.has("dockerd") or apt.known(board, [*docker.packages, *docker.conflicting]):
+    if not uri or board.has("dockerd") or apt.statuses([*docker.packages, *docker.conflicting]):
         return None
     stanza = apt_sources.stanza(uri, codename, ["stable"], [board.architecture()], DOCKER_KEY)
     try:
-        key = apt.fetch_key(docker.key_url, docker.fingerprint.replace(" ", "").upper(), "Docker")
-    except StepError as error:
+        key = apt_repository.fetch_key(docker.key_url, docker.fingerprint.replace(" ", "").upper(), "Docker")
+    except Failure as error:
         board.log(f"leaving Docker to its states: {error}")
         return None
     change = apt_sources.replace(
-        apt.read_sources(board), DOCKER_SOURCES, stanza, [uri], DOCKER_KEY, docker.also, board.exists
+        apt_repository.read_sources(board), DOCKER_SOURCES, stanza, [uri], DOCKER_KEY, docker.also, board.exists
     )
-    return apt.Repository({DOCKER_KEY: openpgp.armored(key)}, change)
+    return apt_repository.Repository({DOCKER_KEY: openpgp.armored(key)}, change)
 
 
 def prepare(board: Board, desired: Preinstall, with_docker: bool) -> list[str]:
@@ -88,7 +87,7 @@ def prepare(board: Board, desired: Preinstall, with_docker: bool) -> list[str]:
     :param with_docker: `docker_repository` has been added
     """
     docker = desired.docker if with_docker else None
-    missing = apt.missing(board, list(desired.packages))
+    missing = apt.missing(list(desired.packages))
     queried = missing + docker.packages if docker else missing
     try:
         state = docker_packages.query(queried)

@@ -6,9 +6,9 @@ import json
 from typing import Any
 
 from omega.agent.board import Board
-from omega.agent.errors import StepError
 from omega.board.salt import salt_onedir
-from omega.system import layout
+from omega.system import layout, process
+from omega.system.errors import Failure
 
 TIMEOUT = 120.0  # seconds; an old board needs about twenty to import Salt
 PYTHONS = {"onedir": salt_onedir.PYTHON, "pip": f"{layout.SALT_VENV}/bin/python"}
@@ -43,7 +43,7 @@ def check_effective(board: Board, kind: str, role: str, keys: list[str]) -> dict
 
     :param kind: of Salt, ``onedir`` or ``pip``
     :param role: ``minion`` or ``master``
-    :raises StepError: if Salt cannot read its configuration, or our file sets one of `keys` to no effect; if one of
+    :raises Failure: if Salt cannot read its configuration, or our file sets one of `keys` to no effect; if one of
         `keys` is in UNSAFE and is set
     """
     if not board.exists(PYTHONS[kind]):
@@ -52,9 +52,9 @@ def check_effective(board: Board, kind: str, role: str, keys: list[str]) -> dict
     for key in keys:
         if key in desired and not _includes(effective[key], desired[key]):
             cause = f"{key} of {_own_file(role)} is overridden: it is {effective[key]} instead of {desired[key]}"
-            raise StepError(cause, remove_hint(role, key))
+            raise Failure(cause, remove_hint(role, key))
     if unsafe := _unsafe(desired, effective):
-        raise StepError(*describe_unsafe(unsafe))
+        raise Failure(*describe_unsafe(unsafe))
     return effective
 
 
@@ -65,7 +65,7 @@ def unsafe_master_settings(board: Board) -> list[str]:
         return []
     try:
         return _unsafe(*_read(board, kind, "master", list(UNSAFE)))
-    except StepError:  # the master cannot start either, which `rpiomega status` reports
+    except Failure:  # the master cannot start either, which `rpiomega status` reports
         return []
 
 
@@ -94,14 +94,14 @@ def _own_file(role: str) -> str:
 
 
 def _read(board: Board, kind: str, role: str, keys: list[str]) -> tuple[dict[str, Any], dict[str, Any]]:
-    """Return (the values in our file, the effective values of `keys`). Raise StepError if Salt cannot read them."""
+    """Return (the values in our file, the effective values of `keys`). Raise Failure if Salt cannot read them."""
     main = f"/etc/salt/{role}"
     files = [board.path(main), board.path(_own_file(role))]
     command = [board.path(PYTHONS[kind]), "-I", "-W", "ignore", "-c", _QUERY, role, *files, *keys]
-    result = board.shell.run(command, timeout=TIMEOUT)
-    lines = [line for line in result.output.splitlines() if line.startswith('{"desired"')]
-    if result.code or not lines:
-        raise StepError(f"Salt cannot read {main}: {result.last}", f"see `salt-{role} -l debug` on the board")
+    result = process.logged(command, timeout=TIMEOUT)
+    lines = [line for line in result.stdout.splitlines() if line.startswith('{"desired"')]
+    if result.returncode or not lines:
+        raise Failure(f"Salt cannot read {main}: {result.error}", f"see `salt-{role} -l debug` on the board")
     answer = json.loads(lines[-1])
     return answer["desired"], answer["effective"]
 

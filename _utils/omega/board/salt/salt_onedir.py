@@ -14,13 +14,13 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from omega.agent.board import Board
-from omega.agent.errors import StepError
 from omega.agent.files import File
 from omega.agent.step import Diff
-from omega.board import apt
+from omega.board import apt_repository
 from omega.board.salt import preinstall, salt_pip
 from omega.board.salt.preinstall import Preinstall
-from omega.system import apt_sources, openpgp
+from omega.system import apt, apt_sources, openpgp, process
+from omega.system.errors import Failure
 
 SOURCES = f"{apt_sources.PARTS}/salt.sources"
 PREFERENCES = "/etc/apt/preferences.d/rpiomega-salt"
@@ -70,9 +70,9 @@ def installed(board: Board) -> str:
     """Return the version of the salt-minion package, an empty string if it is not installed."""
     if not board.has("dpkg-query"):
         return ""
-    result = board.shell.run(["dpkg-query", "-W", "-f", "${db:Status-Status} ${Version}", "salt-minion"])
-    status, _, version = result.output.strip().partition(" ")
-    return version if status == "installed" and not result.code else ""
+    result = apt.run("dpkg-query", "-W", "-f", "${db:Status-Status} ${Version}", "salt-minion")
+    status, _, version = result.stdout.strip().partition(" ")
+    return version if status == "installed" and not result.returncode else ""
 
 
 def missing_libraries(board: Board, lock: str) -> list[str]:
@@ -83,7 +83,7 @@ def missing_libraries(board: Board, lock: str) -> list[str]:
     pins = re.findall(r"(?m)^[\w.-]+==\S+", lock)
     if not board.exists(PYTHON):
         return pins
-    present = board.shell.run([board.path(PYTHON), "-I", "-c", _QUERY, *pins]).output.split()
+    present = process.logged([board.path(PYTHON), "-I", "-c", _QUERY, *pins]).stdout.split()
     return [pin for pin in pins if pin not in present]
 
 
@@ -124,7 +124,7 @@ class Onedir:
         diff += self._pin().diff(self.board)
         if not self._has_key():
             diff.add(f"fetch the key {self.fingerprint} to {KEYRING}")
-        for package in apt.missing(self.board, self.packages):
+        for package in apt.missing(self.packages):
             diff.add(f"install {package} {self.version}")
         current = installed(self.board)
         if current and not self._matches(current):
@@ -138,8 +138,8 @@ class Onedir:
     def apply(self) -> None:
         """Install what is missing."""
         self.board.need_space("/", 700, "Salt")
-        apt.make_ready(self.board)  # a power cut may have left Salt installed, and other packages of that run not
-        apt.install(self.board, ["ca-certificates"])
+        apt.repair()  # a power cut may have left Salt installed, and other packages of that run not
+        apt.install(["ca-certificates"])
         current = installed(self.board)
         if self.preinstall and not current and self.board.free_mb("/") >= preinstall.SPACE_MB:
             others = self._prepare_other_packages(self.preinstall)
@@ -147,8 +147,8 @@ class Onedir:
             self._configure_repository()
             others = []
         if current and not self._matches(current):
-            apt.change(self.board, self.packages)
-        if missing := apt.missing(self.board, self.packages):
+            apt.change(self.packages)
+        if missing := apt.missing(self.packages):
             self._install(missing, others)
         # A point release may bring a new Python, and lose the libraries installed for the old one (salt#70513).
         if missing_libraries(self.board, self.lock):
@@ -163,9 +163,9 @@ class Onedir:
         # Each change was planned without the other, so they must not both edit one of the owner's files.
         if docker and not docker.sources.files.keys() & salt.sources.files.keys():
             try:
-                self.notes += apt.add_repositories(self.board, [salt, docker])
+                self.notes += apt_repository.add_repositories(self.board, [salt, docker])
                 return preinstall.prepare(self.board, desired, with_docker=True)
-            except StepError as error:
+            except Failure as error:
                 self.board.log(f"leaving Docker to its states: {error}")
         self._configure_repository()
         return preinstall.prepare(self.board, desired, with_docker=False)
@@ -184,18 +184,18 @@ class Onedir:
             environment = {"PYTHONPATH": modules, "SYSTEMD_OFFLINE": "1"}
             if others:
                 try:
-                    apt.install(self.board, [*packages, *others], environment, ["--no-remove"])
-                except StepError as error:
+                    apt.install([*packages, *others], environment, ["--no-remove"])
+                except Failure as error:
                     self.board.log(f"leaving the packages to their states: {error}")
-            apt.install(self.board, packages, environment)
+            apt.install(packages, environment)
         for sources in self.board.glob(SALT_SOURCES):
             salt_pip.compile_salt(self.board, PYTHON, sources)
 
     def _install_libraries(self) -> None:
         """Install the libraries of the lock file, which are pure Python, where salt-pip would."""
         options = ["--only-binary=:all:", "--upgrade"]
-        extras = self.board.shell.run([PYTHON, "-I", "-c", _PRINT_EXTRAS]).output.strip()
-        if re.fullmatch(r"/\S+", extras) and not apt.missing(self.board, ["python3-pip"]):
+        extras = process.logged([PYTHON, "-I", "-c", _PRINT_EXTRAS]).stdout.strip()
+        if re.fullmatch(r"/\S+", extras) and not apt.missing(["python3-pip"]):
             # salt-pip would first compile a pip of its own, and import much of Salt.
             pip = ["/usr/bin/python3", "-I", "-m", "pip"]
             options += [f"--target={extras}", "--no-compile", "--ignore-requires-python"]
@@ -212,13 +212,13 @@ class Onedir:
 
     def _configure_repository(self) -> None:
         """Write the key, source and pin. If apt rejects them, restore every file so that apt keeps working."""
-        self.notes += apt.add_repositories(self.board, [self._repository()])
+        self.notes += apt_repository.add_repositories(self.board, [self._repository()])
 
-    def _repository(self) -> apt.Repository:
+    def _repository(self) -> apt_repository.Repository:
         _, key = self._present()
         if key is None:
-            key = apt.fetch_key(self.key_url, self.fingerprint, "Salt")
-        return apt.Repository({KEYRING: key, PREFERENCES: self._pin().text or ""}, self._sources())
+            key = apt_repository.fetch_key(self.key_url, self.fingerprint, "Salt")
+        return apt_repository.Repository({KEYRING: key, PREFERENCES: self._pin().text or ""}, self._sources())
 
     def _has_key(self) -> bool:
         current, key = self._present()
@@ -239,7 +239,7 @@ class Onedir:
     def _sources(self) -> apt_sources.SourceChange:
         """Return what has to change in apt's sources: ours is the only entry for Salt's packages."""
         stanza = apt_sources.stanza(self.uri, "stable", ["main"], ARCHITECTURES, KEYRING)
-        found = apt.read_sources(self.board)
+        found = apt_repository.read_sources(self.board)
         return apt_sources.replace(found, SOURCES, stanza, [self.uri], KEYRING, KNOWN_LOCATIONS, self.board.exists)
 
     def _pin(self) -> File:

@@ -14,14 +14,10 @@ import tempfile
 from dataclasses import dataclass
 from typing import Any
 
-from omega.agent import files
 from omega.agent.board import Board
-from omega.agent.errors import StepError
-from omega.agent.shell import ShellResult
 from omega.agent.step import Diff
-from omega.board import apt
-from omega.system import files as core_files
-from omega.system import layout
+from omega.system import apt, files, layout, process
+from omega.system.errors import Failure
 
 HOME = "/opt/rpiomega/salt.d"
 SCRATCH = "/opt/rpiomega/tmp"
@@ -96,7 +92,7 @@ class Pip:
     def apply(self) -> None:
         """Build or unpack, then switch the links over."""
         if not os.path.exists(f"{self.home}/{MARK}"):
-            core_files.discard_tree(self.home)  # remove the remains of an interrupted run
+            files.discard_tree(self.home)  # remove the remains of an interrupted run
             os.makedirs(HOME, exist_ok=True)
             if self.archive:
                 self._unpack()
@@ -116,7 +112,7 @@ class Pip:
         """Remove all environments but the new one and the former, which runs until the services are restarted."""
         for path in glob.glob(f"{HOME}/*"):
             if path not in (self.home, former):
-                core_files.discard_tree(path)
+                files.discard_tree(path)
         for path in glob.glob(PACKED.format("*")):  # left by an interrupted run
             os.unlink(path)
 
@@ -130,20 +126,20 @@ class Pip:
             packages += ["g++", "make", "cmake", "pkg-config", "libffi-dev", "libssl-dev", "libzmq3-dev"]
         else:
             environment["CFLAGS"] = "-O0 -g0"  # optimising timelib, a rarely used date parser, takes minutes on a board
-        apt.install(self.board, packages)
+        apt.install(packages)
         # A noexec /tmp would stop the compilers.
-        core_files.discard_tree(SCRATCH)
+        files.discard_tree(SCRATCH)
         os.makedirs(SCRATCH, mode=0o700, exist_ok=True)
         try:
             hint = "see this node's log"
-            self.board.shell.must([sys.executable, "-I", "-m", "venv", self.home], hint, timeout=300)
+            process.must([sys.executable, "-I", "-m", "venv", self.home], hint, timeout=300)
             # pip's build isolation would download the build requirements without checking any hash.
             tools = f"{SCRATCH}/tools"
             self._install(self.build_lock, ["--only-binary=:all:", f"--target={tools}"], environment)
             options = ["--no-build-isolation", "--use-pep517", "--ignore-installed"]
             self._install(self.lock, options, {**environment, "PYTHONPATH": tools})
         finally:
-            core_files.discard_tree(SCRATCH)
+            files.discard_tree(SCRATCH)
         # Salt never imports most of its dependencies' modules; `_verify_build` compiles those that it always needs.
         sources = "{}/lib/python{}.{}/site-packages/salt".format(self.home, *sys.version_info[:2])
         compile_salt(self.board, f"{self.home}/bin/python", sources)
@@ -155,14 +151,14 @@ class Pip:
 
     def _unpack(self) -> None:
         self.board.need_space("/opt", UNPACK_MB, "Salt")
-        digest = core_files.sha256(self.archive)
+        digest = files.sha256(self.archive)
         if digest != self.sha256:
-            raise StepError(f"{self.archive} arrived damaged (sha256 {digest[:12]})", "run the bootstrap again")
+            raise Failure(f"{self.archive} arrived damaged (sha256 {digest[:12]})", "run the bootstrap again")
         part = f"{self.home}.part"
-        core_files.discard_tree(part)
+        files.discard_tree(part)
         os.makedirs(part)
         hint = "remove it from the workstation's cache and run the bootstrap again"
-        self.board.shell.must(["tar", "-xzf", self.archive, "-C", part, "--no-same-owner"], hint, timeout=900)
+        process.must(["tar", "-xzf", self.archive, "-C", part, "--no-same-owner"], hint, timeout=900)
         os.rename(part, self.home)
         os.unlink(self.archive)
 
@@ -173,20 +169,18 @@ class Pip:
             "print('salt', salt.version.__version__)"
         )
         hint = "see this node's log; a damaged archive in the workstation's cache can be removed"
-        result = self.board.shell.must(
-            [f"{self.home}/bin/python", "-I", "-W", "ignore", "-c", program], hint, timeout=180
-        )
+        result = process.must([f"{self.home}/bin/python", "-I", "-W", "ignore", "-c", program], hint, timeout=180)
         os.sync()  # before the marker, so that a power loss cannot leave a marked but incomplete build
-        mark = {"key": self.key, "salt": result.last.split()[-1]}
-        files.write(f"{self.home}/{MARK}", json.dumps(mark) + "\n")
+        mark = {"key": self.key, "salt": result.stdout.split()[-1]}
+        files.rewrite(f"{self.home}/{MARK}", json.dumps(mark) + "\n")
 
     def _pack(self) -> None:
         path = PACKED.format(self.key)
         # gzip -1: on a board, better compression takes longer than sending a few more megabytes.
         command = ["tar", "-C", self.home, "--exclude", f"./{MARK}", "-I", "gzip -1", "-cf", path, "."]
-        self.board.shell.must(command, "see this node's log", timeout=900)
+        process.must(command, timeout=900)
         os.chmod(path, 0o644)
-        self.packed = Packed(path, core_files.sha256(path), os.path.getsize(path))
+        self.packed = Packed(path, files.sha256(path), os.path.getsize(path))
 
     def _linked(self, path: str) -> str:
         try:
@@ -198,8 +192,8 @@ class Pip:
         if self._linked(path) == target:
             return
         if os.path.isdir(path) and not os.path.islink(path):
-            raise StepError(f"{path} is a directory, but must be a symbolic link", f"move {path} away")
-        core_files.link(path, target)
+            raise Failure(f"{path} is a directory, but must be a symbolic link", f"move {path} away")
+        files.link(path, target)
 
 
 def links(board: Board) -> list[str]:
@@ -211,7 +205,7 @@ def links(board: Board) -> list[str]:
 
 def compile_salt(board: Board, python: str, sources: str) -> None:
     """Write the bytecode of the package `salt` in the folder `sources`, on all cores. A failure only costs time."""
-    board.shell.run([python, "-I", "-m", "compileall", "-qq", "-j0", "-x", _FOR_OTHER_SYSTEMS, sources], BUILD_TIMEOUT)
+    process.logged([python, "-I", "-m", "compileall", "-qq", "-j0", "-x", _FOR_OTHER_SYSTEMS, sources], BUILD_TIMEOUT)
 
 
 def install_locked(board: Board, pip: list[str], lock: str, options: list[str], environment: dict[str, str]) -> None:
@@ -219,30 +213,30 @@ def install_locked(board: Board, pip: list[str], lock: str, options: list[str], 
 
     :param pip: the command that runs pip
     :param lock: the text of the lock file
-    :raises StepError: pip failed
+    :raises Failure: pip failed
     """
     with tempfile.NamedTemporaryFile("w", encoding="utf-8", prefix="rpiomega-", suffix=".txt") as file:
         file.write(lock)
         file.flush()
         os.chmod(file.name, 0o644)  # salt-pip may switch to the minion's user
         command = [*pip, "install", "--no-input", "--disable-pip-version-check", "--require-hashes", "--no-deps"]
-        result = board.shell.run([*command, *options, "-r", file.name], timeout=BUILD_TIMEOUT, env=environment)
-    if result.code:
+        result = process.logged([*command, *options, "-r", file.name], timeout=BUILD_TIMEOUT, env=environment)
+    if result.returncode:
         raise _error(result)
 
 
-def _error(result: ShellResult) -> StepError:
-    output = result.output
+def _error(result: process.Result) -> Failure:
+    output = result.stdout
     if "DO NOT MATCH THE HASHES" in output:
         cause = "pip: a downloaded package does not match its hash in the lock file"
-        return StepError(cause, "see this node's log; check sources.pip_index of the site file, and any proxy")
+        return Failure(cause, "see this node's log; check sources.pip_index of the site file, and any proxy")
     if "No space left" in output:
-        return StepError("pip: no space left", "free some space (`df -h`)")
+        return Failure("pip: no space left", "free some space (`df -h`)")
     if "NewConnectionError" in output or "Could not fetch URL" in output or "Temporary failure in name" in output:
         cause = "pip: the Python package index does not answer"
-        return StepError(cause, "check the board's network, and sources.pip_index of the site file")
+        return Failure(cause, "check the board's network, and sources.pip_index of the site file")
     if "CERTIFICATE_VERIFY_FAILED" in output:
         cause = "pip: the Python package index has an untrusted certificate"
-        return StepError(cause, "check the clock, and sources.ca_bundle of the site file")
+        return Failure(cause, "check the clock, and sources.ca_bundle of the site file")
     errors = [line.strip() for line in output.splitlines() if line.strip().lower().startswith("error:")]
-    return StepError(f"pip: {errors[-1] if errors else result.last}", "see this node's log")
+    return Failure(f"pip: {errors[-1] if errors else result.error}", "see this node's log")

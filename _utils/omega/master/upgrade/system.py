@@ -12,7 +12,7 @@ import os
 import re
 from collections.abc import Iterable
 
-from omega.system import apt, apt_rules, files
+from omega.system import apt, files
 
 PINS_FILE = "/run/rpiomega/upgrade/pins"
 PREFERENCES_FILE = "/etc/apt/preferences"
@@ -28,9 +28,7 @@ def pending() -> dict[str, str]:
 
     :raises omega.system.apt.AptError: a repository is unreachable, or apt cannot resolve the dependencies
     """
-    if output := apt.update():
-        cause, hint = apt_rules.explain(output)
-        raise apt.AptError(f"cannot update the package lists: {cause}", hint)
+    apt.must_update()
     return parse_simulation(_upgrade(simulate=True))
 
 

@@ -6,7 +6,7 @@ import tempfile
 import apt_box
 import pytest
 
-from omega.system import apt_rules as rules
+from omega.system import apt
 
 PAST = 1_600_000_000
 
@@ -38,7 +38,7 @@ def box(tmp_path, gpg):
 
 
 def assert_reported(output, named, hinted=""):
-    message, hint = rules.explain(output)
+    message, hint = apt.explain(output)
     assert "\n" not in message + hint
     assert named in message
     assert hint and hinted in hint
@@ -154,21 +154,21 @@ def test_an_edited_configuration_file_stays_and_the_package_is_configured(dpkg):
     asked = dpkg("--no-force-confold", "-i", newer)  # this machine's own configuration may force it
     assert_reported(asked.stdout + asked.stderr, "conffile prompt")
     assert status(dpkg) == "unpacked 2"
-    done = dpkg("--configure", "-a", command=rules.DPKG)
+    done = dpkg("--configure", "-a", command=apt.DPKG)
     assert done.returncode == 0, done.stderr
     assert (status(dpkg), dpkg.file.read_text()) == ("installed 2", "the owner's\n")
     # One that was not touched follows the package.
     dpkg.file.write_text("two\n")
-    assert dpkg("-i", dpkg.package("3", "three\n"), command=rules.DPKG).returncode == 0
+    assert dpkg("-i", dpkg.package("3", "three\n"), command=apt.DPKG).returncode == 0
     assert dpkg.file.read_text() == "three\n"
 
 
 def test_an_interrupted_dpkg_is_detected(dpkg, tmp_path):
-    assert rules.interrupted() is False
+    assert apt.interrupted() is False
     (tmp_path / "admin/updates/tmp.i").touch()
-    assert rules.interrupted() is False
+    assert apt.interrupted() is False
     (tmp_path / "admin/updates/0001").touch()
-    assert rules.interrupted() is True
+    assert apt.interrupted() is True
 
 
 def test_a_script_that_fails_is_reported(dpkg, tmp_path):
