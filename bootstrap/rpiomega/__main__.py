@@ -6,6 +6,22 @@ import signal
 import sys
 
 
+def import_lazily() -> None:
+    """From now on, rpiomega's own modules import a name when they first use it (PEP 810).
+
+    A command needs a small part of what its modules import. The keyword `lazy` is no option, because nodes run many of
+    these modules with an older Python.
+    """
+    sys.set_lazy_imports_filter(_is_lazy)
+    sys.set_lazy_imports("all")
+
+
+def _is_lazy(importer: str, _imported: str, _names: object) -> bool:
+    if importer == "rpiomega.site":  # the first import of its module `load` would replace its lazy function `load`
+        return False
+    return importer.partition(".")[0] in ("omega", "rpiomega")  # a library may rely on the side effect of an import
+
+
 def main() -> None:
     """Run the command. Until it is loaded, which takes a second on a slow machine, Ctrl-C ends it without a word."""
     if sys.getfilesystemencoding() != "utf-8":  # the paths and values of a Compose file are in UTF-8 in any locale
@@ -15,6 +31,7 @@ def main() -> None:
     # Imports create many objects and little garbage. pydantic would search all installed packages for plugins.
     gc.set_threshold(100_000)
     os.environ.setdefault("PYDANTIC_DISABLE_PLUGINS", "__all__")
+    import_lazily()
     from rpiomega.commands import cli
 
     if signal.getsignal(signal.SIGINT) is not signal.SIG_IGN:

@@ -14,8 +14,12 @@ import click
 from click.shell_completion import CompletionItem
 
 from omega.system.errors import Failure
+from rpiomega import version
 from rpiomega.commands import other_words
 from rpiomega.errors import BadInput, ChecksFailed, NodesFailed, Stopped, UnknownNode, report_hint
+from rpiomega.output import report
+from rpiomega.remote import titles
+from rpiomega.site.errors import SiteError
 
 # Section of --help -> command -> summary. `rpiomega NAME` is the function NAME of `rpiomega.commands.NAME`, unless
 # LOCATIONS has another. The summaries repeat the first sentence of each docstring so that --help needs no imports;
@@ -125,8 +129,6 @@ class LazyCommands(UserDict[str, Any]):
 
 def exit_code(error: BaseException) -> int:
     """Return the exit code for an error: 130 interrupted, 2 bad input, otherwise 1."""
-    from rpiomega.site.errors import SiteError  # its package imports pydantic
-
     if isinstance(error, Stopped):
         return 130
     errors = list(error.errors.values()) if isinstance(error, NodesFailed) else [error]
@@ -135,8 +137,6 @@ def exit_code(error: BaseException) -> int:
 
 def _message(error: BaseException) -> Iterator[str]:
     """Yield the lines that describe an error."""
-    from rpiomega.site.errors import SiteError
-
     if isinstance(error, SiteError):
         yield from error.message.splitlines()
     elif isinstance(error, Stopped):
@@ -156,8 +156,6 @@ def _message(error: BaseException) -> Iterator[str]:
 
 def _node_failures(error: NodesFailed) -> Iterator[str]:
     """Yield each distinct error once, with the nodes that have it."""
-    from rpiomega.remote import titles
-
     nodes: dict[tuple[str, str, str], list[str]] = {}
     for name, each in error.errors.items():
         nodes.setdefault((each.message, each.hint, titles.STEPS.get(each.step, "")), []).append(name)
@@ -173,8 +171,6 @@ def _failure(cause: str, hint: str, *context: str) -> Iterator[str]:
 
 
 def _exit(error: BaseException) -> NoReturn:
-    from rpiomega.output import report  # it imports rich
-
     try:
         sys.stdout.flush()
     except OSError:  # Python would flush again at exit, and print a traceback
@@ -245,8 +241,6 @@ class Commands(click.Group):
 
 def _print_version(context: click.Context, _parameter: click.Parameter, given: bool) -> None:
     if given:
-        from rpiomega import version
-
         click.echo(f"rpiomega {version.text()}")
         context.exit()
 

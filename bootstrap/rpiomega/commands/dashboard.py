@@ -9,7 +9,7 @@ from pathlib import Path
 import click
 
 from rpiomega.commands import options
-from rpiomega.health.dashboard import dashboard_password, page, workstation
+from rpiomega.health.dashboard import dashboard_password, page, server, workstation
 from rpiomega.remote.session import Session
 
 
@@ -35,8 +35,6 @@ def dashboard(session: Session, port: int, no_open: bool, export: Path | None, p
         export.write_text(page.render(workstation.take(session), live=False), encoding="utf-8")
         session.say(f"wrote {export}")
         return
-    from rpiomega.health.dashboard import server  # an export does not need Flask
-
     cluster = session.site.cluster
     url = server.start(server.create_app(server.LivePage(lambda: workstation.take_again(session))), port)
     session.say(f"The dashboard of {cluster} is at {url} (Ctrl-C stops it)")

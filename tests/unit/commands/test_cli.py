@@ -116,13 +116,11 @@ def test_connection_options_come_last_in_a_section_of_their_own(name):
 
 
 def test_help_imports_no_subcommand_and_no_large_library():
-    program = "import sys; from rpiomega.commands import cli; cli.main(['--help'], standalone_mode=False); "
-    program += "print(*sys.modules, file=sys.stderr)"
-    modules = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stderr.split()
-    assert {name.rpartition(".")[2] for name in modules if name.startswith("rpiomega.commands.")} == {
-        "cli",
-        "other_words",
-    }
+    program = "import atexit, sys; atexit.register(lambda: print(*sys.modules, file=sys.stderr)); "
+    program += "from rpiomega.__main__ import main; main()"
+    command = [sys.executable, "-c", program, "--help"]
+    modules = subprocess.run(command, capture_output=True, text=True, check=True).stderr.split()
+    assert [name for name in modules if name.startswith("rpiomega.commands.")] == ["rpiomega.commands.cli"]
     assert not {"pydantic", "rich", "b2sdk", "yaml", "rpiomega_lab"}.intersection(modules)
 
 
