@@ -35,6 +35,12 @@ def no_own_site(monkeypatch, tmp_path_factory):
 
 
 @pytest.fixture(autouse=True)
+def no_persistent_connections(monkeypatch):
+    """No connection outlives its test, and no test ends those of the person who runs it."""
+    monkeypatch.setattr("rpiomega.remote.persistent.FOLDER", Path("/dev/null/sockets"))
+
+
+@pytest.fixture(autouse=True)
 def no_login_by_init(monkeypatch):
     """`rpiomega init` would log in to the addresses that a test has made up."""
     monkeypatch.setattr("rpiomega.setup.workload.run_script", lambda *_: None)

@@ -27,12 +27,17 @@ from click.shell_completion import CompletionItem
 
 from omega.repository.backup_disk import DiskLocation
 from omega.system.errors import Failure
+from rpiomega.backup import kit, restore_call
+from rpiomega.backup.account import read_key_file
+from rpiomega.backup.archive.encrypted import AGE_HEADER, MAX_FILE_SIZE, EncryptedArchive
 from rpiomega.commands import compatibility
 from rpiomega.errors import BadInput, report_hint
 from rpiomega.remote.session import Session
 from rpiomega.site import SiteError, selection
 
 Command = TypeVar("Command", bound=Callable[..., Any])
+# The commands that one types in quick succession, and that change neither a node's keys nor its address.
+PERSISTENT = {"ps", "logs", "exec", "run", "status", "deploy", "restart", "start", "stop", "history", "config", "cp"}
 
 
 class ConnectionOption(click.Option):
@@ -89,6 +94,7 @@ def pass_session(function: Callable[..., None]) -> Callable[..., None]:
         with context.ensure_object(Session) as session:
             session.command = context.command_path.removeprefix(context.find_root().command_path).strip()
             session.versions = compatibility.versions_for(session.command)
+            session.is_persistent = session.command in PERSISTENT
             function(session, **parameters)
 
     return with_session
@@ -215,8 +221,6 @@ def connection(wait: float = Session.wait) -> Callable[[Command], Command]:
 
 
 def _admin_key_source(context: click.Context, _parameter: click.Parameter, path: Path | None) -> object:
-    from rpiomega.backup.account import read_key_file
-
     try:
         key = read_key_file(path) if path else None
     except Failure as error:
@@ -271,8 +275,6 @@ class Moment(click.ParamType):  # type: ignore[type-arg]  # older releases of cl
 
     def convert(self, value: str | float, param: click.Parameter | None, ctx: click.Context | None) -> float:
         """Return the time in seconds since 1970."""
-        from rpiomega.backup import restore_call
-
         if isinstance(value, float):
             return value
         try:
@@ -288,8 +290,6 @@ class Kit(click.ParamType):  # type: ignore[type-arg]  # as above
 
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> object:
         """Read and parse the file."""
-        from rpiomega.backup.archive.encrypted import MAX_FILE_SIZE
-
         try:
             with click.open_file(value, "rb") as stream:
                 return self.parse(value, stream.read(MAX_FILE_SIZE))
@@ -300,8 +300,6 @@ class Kit(click.ParamType):  # type: ignore[type-arg]  # as above
 
     def parse(self, name: str, data: bytes) -> object:
         """Return the fields of the kit."""
-        from rpiomega.backup import kit
-
         return kit.parse(data.decode(errors="replace"))
 
 
@@ -310,8 +308,6 @@ class KitOrArchive(Kit):
 
     def parse(self, name: str, data: bytes) -> object:
         """Return the fields of a kit, or an EncryptedArchive."""
-        from rpiomega.backup.archive.encrypted import AGE_HEADER, EncryptedArchive
-
         return EncryptedArchive(name, data) if data.startswith(AGE_HEADER) else super().parse(name, data)
 
 

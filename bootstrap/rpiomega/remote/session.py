@@ -21,7 +21,7 @@ from omega.system.errors import Failure
 from rpiomega import paths
 from rpiomega.errors import BadInput, Stopped, UnknownNode, about_node
 from rpiomega.output import report, terminal
-from rpiomega.remote import reach
+from rpiomega.remote import persistent, reach
 from rpiomega.remote.bulk import HEARTBEAT_INTERVAL, PROGRESS_INTERVAL, Bulk, Log, Row
 from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Pool, Settings, SshError
@@ -54,6 +54,7 @@ class Session:
     :param as_json: standard output is reserved for the result; messages and progress go to standard error
     :param print_steps: without a terminal, print a line for each step of each node; the logs have them
     :param versions: the clusters on which the command runs; on any other, the session ends with Refused
+    :param is_persistent: share the connections with other such commands, see `rpiomega.remote.persistent`
     """
 
     site_file: Path = Path(selection.FILE_NAME)
@@ -70,6 +71,7 @@ class Session:
     print_steps: bool = True
     command: str = ""
     versions: ClusterVersions = ClusterVersions.ANY
+    is_persistent: bool = False
     _printed_at: float = dataclasses.field(default=0.0, init=False)  # on the monotonic clock
     _said_once: set[str] = dataclasses.field(default_factory=set, init=False)
 
@@ -173,10 +175,13 @@ class Session:
     @cached_property
     def pool(self) -> Pool:
         """The SSH connections."""
+        if not self.is_persistent:
+            persistent.stop_all()
         return self._new_pool(self.site.users)
 
     def _new_pool(self, users: Users) -> Pool:
-        return Pool(self.ssh_settings(users), lambda text: self.warn(f"warning: {text}"), self.versions)
+        sockets = persistent.folder() if self.is_persistent else None
+        return Pool(self.ssh_settings(users), lambda text: self.warn(f"warning: {text}"), self.versions, sockets)
 
     def ssh_settings(self, users: Users) -> Settings:
         """Return the login settings for the section `users` of the site file."""

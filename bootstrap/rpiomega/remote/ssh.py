@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import hashlib
+import contextlib
 import io
 import os
 import re
@@ -21,7 +21,7 @@ from typing import IO, Any, NoReturn
 from omega.system.files import replacing
 from omega.system.polling import TimedOut, until
 from rpiomega.errors import NodeError, Stopped
-from rpiomega.remote import boundary, ssh_config
+from rpiomega.remote import boundary, persistent, ssh_config
 from rpiomega.remote.ssh_config import NO_MULTIPLEXING, Settings
 from rpiomega.remote.ssh_errors import SshError, classify, classify_jump, most_relevant
 from rpiomega.revision import ClusterVersions
@@ -29,6 +29,7 @@ from rpiomega.revision import ClusterVersions
 __all__ = ["Pool", "Remote", "Settings", "SshError", "classify", "shell"]
 
 CONNECT_TIMEOUT = 8
+REUSE_TIMEOUT = 2  # seconds for the connection of an earlier command to answer, before a new one replaces it
 BUSY_TIMEOUT = 60  # seconds for the handshake with a board that has accepted the connection, but responds slowly
 COMMAND_TIMEOUT = 300  # seconds for a login or a short command; keepalives detect a dead board much sooner
 # ssh's messages when ConnectTimeout expires after the TCP connection was established (OpenSSH: kex.c, packet.c).
@@ -56,6 +57,7 @@ class Pool:
     """The SSH connections of one run of the program. Their control sockets are in a private folder.
 
     :param versions: the clusters on which the run may work; see `rpiomega.remote.reach.BoardConnection.connect`
+    :param persistent_folder: holds the control sockets instead, and their connections outlive the run
     """
 
     def __init__(
@@ -63,6 +65,7 @@ class Pool:
         settings: Settings,
         warn: Callable[[str], None] = lambda text: None,
         versions: ClusterVersions = ClusterVersions.ANY,
+        persistent_folder: Path | None = None,
     ):
         if not shutil.which("ssh"):
             raise NodeError("the ssh command is missing on this machine", "install openssh-client")
@@ -71,6 +74,10 @@ class Pool:
         self.refusal: NodeError | None = None  # see `refuse`
         # Short, because a socket's path must fit in 104 bytes on macOS, whose $TMPDIR alone takes half of that.
         self.folder = tempfile.mkdtemp(prefix="rpo-", dir="/tmp")
+        self.persistent_folder = persistent_folder
+        # The sockets of earlier runs, until their first use.
+        self.inherited = set(map(str, persistent_folder.iterdir())) if persistent_folder else set()
+        self.sockets: dict[tuple[str, ...], str] = {}  # see `Remote.control_path`
         self.stop = threading.Event()
         self.known_hosts_lock = threading.Lock()
         self.idle: dict[str, subprocess.Popen[bytes]] = {}  # by control path; see `Remote.set_aside`
@@ -144,13 +151,17 @@ class Pool:
             raise Stopped
 
     def close(self) -> None:
-        """End the shared connections and remove their folder."""
+        """End all commands and the connections that are not persistent, and remove the private folder."""
         ends = {}
         for remote in self._remotes:
             remote.kill()
-            ends[remote.control_path(remote.at)] = remote  # several Remotes may share one connection
-        with ThreadPoolExecutor() as workers:
-            list(workers.map(Remote.end_master, ends.values()))
+            if remote.at:
+                ends[remote.control_path(remote.at)] = remote  # several Remotes may share one connection
+        while self.idle:
+            boundary.abort(self.idle.popitem()[1])
+        if not self.persistent_folder:
+            with ThreadPoolExecutor() as workers:
+                list(workers.map(Remote.end_master, ends.values()))
         shutil.rmtree(self.folder, ignore_errors=True)
 
     def __enter__(self) -> Pool:
@@ -202,7 +213,7 @@ class Remote:
             "ServerAliveCountMax": ALIVE_COUNT,
             "ControlMaster": "auto",
             "ControlPath": self.control_path(at),
-            "ControlPersist": 60,
+            "ControlPersist": persistent.IDLE_TIMEOUT,
             "LogLevel": "ERROR",
             **ssh_config.overrides(config),
         }
@@ -222,8 +233,12 @@ class Remote:
 
     def control_path(self, at: str) -> str:
         """Return the path of the shared connection's socket; each alias and each entry of `via` has its own."""
-        text = "\0".join((at, self.via.get(at, at), self.alias))
-        return f"{self.pool.folder}/{hashlib.sha256(text.encode()).hexdigest()[:24]}"
+        route = (at, self.via.get(at, at), self.alias)
+        if route not in self.pool.sockets:  # once, because the run itself may change known_hosts
+            config = self._owner(at)
+            name = persistent.socket_name(route, config, self.files(config) + ssh_config.files(config, "global"))
+            self.pool.sockets.setdefault(route, f"{self.pool.persistent_folder or self.pool.folder}/{name}")
+        return self.pool.sockets[route]
 
     def _line(self, at: str) -> tuple[list[str], str]:
         """Return the first part of the ssh command line, without the options of `argv`, and the destination."""
@@ -330,6 +345,8 @@ class Remote:
         self, command: str, at: str, timeout: float, options: dict[str, object]
     ) -> subprocess.CompletedProcess[bytes]:
         """Run a short command. Wait `timeout` seconds for a connection, and longer for a board that has accepted it."""
+        if "ControlPath" not in options and (reused := self._reuse(command, at, options)):
+            return reused
         # A shared connection needs no login, and ConnectTimeout does not notice that its board has died.
         shared = "ControlPath" not in options and os.path.exists(self.control_path(at))
         limit = timeout + CONNECT_TIMEOUT * 2 if shared else COMMAND_TIMEOUT
@@ -344,6 +361,19 @@ class Remote:
             cause = f"{at} is up, but too busy for an SSH login within {BUSY_TIMEOUT} s"
             raise SshError("busy", cause, "try again in a few minutes; if nothing changes, power-cycle the board")
         return result
+
+    def _reuse(self, command: str, at: str, options: dict[str, object]) -> subprocess.CompletedProcess[bytes] | None:
+        """Run a short command over the connection of an earlier run. Return None if there is none, or it is dead."""
+        socket = self.control_path(at)
+        if socket not in self.pool.inherited:
+            return None
+        self.pool.inherited.discard(socket)
+        with contextlib.suppress(SshError):
+            result = self._run(self.argv(command, at=at, options=options), None, REUSE_TIMEOUT, MAX_LOGIN_BYTES)
+            if result.returncode != 255:
+                return result
+        persistent.stop(socket)
+        return None
 
     def run(
         self, script: str, stdin: bytes | None = None, timeout: float = COMMAND_TIMEOUT
@@ -535,7 +565,9 @@ class Remote:
         """Close the shared connection, if there is one."""
         if idle := self.pool.idle.pop(self._connection, None):
             boundary.abort(idle)
-        if self.at:
+        if self.at and self.pool.persistent_folder:
+            persistent.stop(self.control_path(self.at))
+        elif self.at:
             line = self.argv(at=self.at)
             line[1:1] = ["-O", "exit"]
             subprocess.run(line, stdin=subprocess.DEVNULL, capture_output=True, timeout=10, check=False)
