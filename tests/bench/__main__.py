@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import json
 import os
 import platform
@@ -17,13 +18,27 @@ from pathlib import Path
 import click
 
 from rpiomega_lab import state
-from tests.bench import compose, evening, failover, home, idle, memory, report, restore, setup_time, stack, update
+from tests.bench import (
+    commands,
+    compose,
+    evening,
+    failover,
+    home,
+    idle,
+    memory,
+    report,
+    restore,
+    setup_time,
+    stack,
+    update,
+)
 from tests.bench.meter import Meter, temporary_lab
 
 # In their order. What each leaves on the cluster, such as a backup disk or apps, stays for the next ones.
 ON_ONE_CLUSTER = {
     "memory": memory.measure,
     "requests": stack.measure,
+    "commands": commands.measure,
     "redeploy": compose.measure_redeploy,
     "update": update.measure,
     "restore": restore.measure,
@@ -38,13 +53,17 @@ SECTIONS = ["evening", *ON_ONE_CLUSTER, "home", "setup"]
 @click.command()
 @click.option("--only", default=",".join(SECTIONS), show_default=True, help="The sections to run.")
 @click.option("--output", type=click.Path(path_type=Path), help="For a trial: a folder for the results and the page.")
-def main(only: str, output: Path | None) -> None:
+@click.option("--against", type=click.Path(exists=True), help="For `commands`: another checkout's `rpiomega`.")
+@click.option("--against-lab", help="Its own lab, in the same folder, if it cannot work on this checkout's cluster.")
+def main(only: str, output: Path | None, against: str | None, against_lab: str | None) -> None:
     """Run the benchmarks. A section that fails does not stop the others; the exit code is then 1."""
     names = only.split(",")
     if unknown := set(names) - set(SECTIONS):
         raise click.UsageError(f"unknown section {', '.join(unknown)}: choose from {', '.join(SECTIONS)}")
     if os.environ.get("RPIOMEGA_LAB") and not set(names) <= set(ON_ONE_CLUSTER):
         raise click.UsageError(f"RPIOMEGA_LAB needs --only, with some of {', '.join(ON_ONE_CLUSTER)}")
+    if against:
+        ON_ONE_CLUSTER["commands"] = functools.partial(commands.measure, against=against, against_lab=against_lab)
     results_file = report.RESULTS
     page = report.PAGE
     if output:

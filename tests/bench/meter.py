@@ -69,10 +69,11 @@ class Meter:
         options = ["--site", str(self.lab.site_file), "--log-dir", str(self.lab.results)]
         return self.run([sys.executable, "-m", "rpiomega", *arguments, *options], **environment)
 
-    def ssh(self, command: str) -> None:
-        """Run a command on the bootstrapped master, without the lab's slower ProxyCommand."""
+    def ssh(self, command: str, node: str = "") -> None:
+        """Run a command on a bootstrapped node, by default the master, without the lab's slower ProxyCommand."""
+        address = self.lab.node_address(node or self.master)
         options = ["-F", "none", "-i", str(self.lab.key), "-o", f'UserKnownHostsFile="{self.lab.known_hosts}"']
-        self.run(["ssh", *options, "-o", "BatchMode=yes", f"pi@{self.lab.node_address(self.master)}", command])
+        self.run(["ssh", *options, "-o", "BatchMode=yes", f"pi@{address}", command])
 
     def cut_power(self) -> float:
         """Switch all nodes off, and then on; return the monotonic time in between. Do not wait for their boot."""

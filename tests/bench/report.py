@@ -61,6 +61,12 @@ SETUP_ROWS = {
     "workstation": "Workstation, CPU s",
     "outside": "Other load, cores",
 }
+COMMAND_SIDES = {"warm": "rpiomega", "cold": "With its logins", "plain": "Compose over SSH", "other": "Other checkout"}
+COMMAND_RATIOS = {
+    ("warm", "plain"): "Against Compose",
+    ("warm", "other"): "Against the other checkout",
+    ("cold", "other"): "The same, with logins",
+}
 IDLE = {"cpu": "CPU, % of a core", "written": "Writes, MB per day"}
 
 
@@ -147,6 +153,7 @@ def markdown(results: dict) -> str:
         "The first evening": _columns({"Wall time, s": evening}),
         "Memory of the master": _columns({"MiB": _with_total(find(results, "memory"))}),
         "An idle manager": _columns(idle),
+        "Short commands": _short_commands(find(results, "commands")),
         "Apps": _columns({"Result": apps}),
         "A home's data, in seconds": _columns(shapes) if shapes else "",
         "Seconds until a restore's first file": _columns(restores) if restores else "",
@@ -167,6 +174,19 @@ def write(results: dict, page: Path) -> None:
     page.write_text(updated_page(results, page.read_text()))
 
 
+def _short_commands(seconds: dict[str, dict[str, float]]) -> str:
+    """Return a table from command -> side -> seconds, with the ratios between the sides."""
+    if not seconds:
+        return ""
+    columns = {}
+    for side, heading in COMMAND_SIDES.items():
+        columns[f"{heading}, s"] = {command: sides.get(side, MISSING) for command, sides in seconds.items()}
+    for (side, base), heading in COMMAND_RATIOS.items():
+        columns[heading] = {command: sides[side] / sides.get(base, MISSING) for command, sides in seconds.items()}
+    measured = {heading: column for heading, column in columns.items() if not all(map(math.isnan, column.values()))}
+    return _columns(measured)
+
+
 def _runs(results: dict) -> str:
     """Return a table with one row for each date, commit and host."""
     runs = collections.defaultdict(list)
@@ -182,6 +202,8 @@ def _with_total(rows: dict[str, float]) -> dict[str, float]:
 
 
 def _number(number: float) -> str:
+    if math.isnan(number):
+        return ""
     if number >= 100 or isinstance(number, int):
         return f"{number:,.0f}"
     return f"{number:.1f}" if number >= 10 else f"{number:.2f}"

@@ -43,7 +43,7 @@ def test_sections_share_one_cluster_and_a_failed_one_has_no_verdict(tmp_path, mo
             events.append(name)
             if name == "requests":
                 raise OSError("no answer")
-            return RECORDED.get(name, section(up=1))["values"]
+            return RECORDED.get(name, section(ps={"warm": 1, "cold": 2, "plain": 0.5}))["values"]
 
         return measure
 
