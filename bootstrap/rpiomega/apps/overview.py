@@ -63,6 +63,10 @@ class SwarmOverview:
         """The names of the stacks, apart from those of the apps."""
         return {service.state.stack for service in self.services.values()} - self.apps.keys() - {""}
 
+    def connect(self, session: Session, node: str) -> Remote:
+        """Return a connection to a node. That to `manager` has just answered, and is not checked again."""
+        return self.manager if node == self.manager.name else session.node(node).remote
+
     def node_of(self, app: str) -> str:
         """Return the node of an app, which may be down; "" if it has none."""
         if app in self.new_apps:

@@ -3,23 +3,20 @@
 from __future__ import annotations
 
 import contextlib
-import itertools
 import os
 import sys
-from typing import Any
-from urllib.parse import urlsplit
 
 import click
 
-from rpiomega.apps import lifecycle, overview, services
+from rpiomega.apps import control, lifecycle, overview
+from rpiomega.apps import execute as containers
+from rpiomega.apps import logs as log_reader
+from rpiomega.apps import ps as listing
 from rpiomega.commands import options
 from rpiomega.errors import BadInput
-from rpiomega.output import report
-from rpiomega.output.report import aligned
 from rpiomega.remote.session import Session
 
 WAIT = 5  # seconds to wait for SSH
-MAX_ERROR = 120  # characters in the table
 
 
 @options.command()
@@ -33,74 +30,11 @@ def ps(session: Session, name: str | None, with_system: bool) -> None:
 
     Exits with 0 even if a service is down; `rpiomega status` checks the cluster.
     """
-    rows = services.rows(session, overview.read_swarm_or_nodes(session, name), name, with_system)
+    rows = listing.rows(session, overview.read_swarm_or_nodes(session, name), name, with_system)
     if session.as_json:
         options.print_json(rows)
         return
-    session.say(*_table(rows))
-
-
-def _table(rows: list[dict[str, Any]]) -> list[str]:
-    """Return the lines of the table."""
-    lines: list[tuple[str, ...]] = [("NAME", "RUNNING", "NODES", "URL", "DATA", "STATUS")]
-    for row in rows:
-        nodes, status = _with_replica(row) if "replica" in row else (row["nodes"], row["status"])
-        ports = _port_cells(row)
-        if len(nodes) > report.MAX_LISTED_NODES:
-            nodes = [report.count(len(nodes), "node")]
-            ports = _first_address_of_each(ports)
-        if row.get("auto_update"):
-            status = f"{status}; updates: auto" if status else "updates: auto"
-        lines += itertools.zip_longest(
-            [row["name"]],
-            [f"{row['running']}/{row['desired']}"],
-            nodes,
-            _url_cells(row) + ports,
-            [_data_cell(data, row["nodes"]) for data in row["data"]],
-            [status[:MAX_ERROR]],
-            fillvalue="",
-        )
-    return aligned(lines)
-
-
-def _url_cells(row: dict[str, Any]) -> list[str]:
-    """Return a row's URLs, with a mark on the public ones. A public TCP router has only a name."""
-    cells = {urlsplit(url).hostname: url for url in row["urls"]}
-    for name in row["public"]:
-        cells[name] = f"{cells.get(name, name)} (public)"
-    return list(cells.values())
-
-
-def _port_cells(row: dict[str, Any]) -> list[str]:
-    """Return a row's ports; if none is known, an app's own address."""
-    if row.get("address") and not row["ports"]:
-        return [row["address"]]
-    return list(row["ports"])
-
-
-def _first_address_of_each(ports: list[str]) -> list[str]:
-    """Return one ADDRESS:PORT for each port: one in host mode is open on every node with a task."""
-    first: dict[str, str] = {}
-    for port in ports:
-        first.setdefault(port.rpartition(":")[2], port)
-    return list(first.values())
-
-
-def _with_replica(row: dict[str, Any]) -> tuple[list[str], str]:
-    """Return the cells NODES and STATUS of a replicated app."""
-    standby, age, problem = (row["replica"][key] for key in ("standby", "copy_age", "problem"))
-    copied = f"copied {report.short_age(age)} ago" if standby and age is not None else "not copied yet"
-    return [f"{row['nodes'][0]} -> {standby or 'no standby'}"], "; ".join(
-        filter(None, [row["status"], copied, problem])
-    )
-
-
-def _data_cell(data: dict[str, Any], task_nodes: list[str]) -> str:
-    """Return a mount's name, with its nodes unless they are those of the service's tasks."""
-    text = data["source"] or f"{data['target']} (anonymous)"
-    if data["nodes"] and data["nodes"] != task_nodes:
-        text += f" on {report.node_list(data['nodes'])}"
-    return f"{text} (missing)" if data["missing"] else text
+    session.say(*listing.table(rows))
 
 
 @options.command()
@@ -120,10 +54,10 @@ def logs(session: Session, service: str, follow: bool, tail: int | None, since: 
     given = {"tail": tail, "since": since, "timestamps": "true" if timestamps else None}
     arguments = [f"--{option}={value}" for option, value in given.items() if value is not None]
     colours = sys.stdout.isatty()
-    with contextlib.closing(services.logs(session, service, arguments, follow)) as lines:
+    with contextlib.closing(log_reader.read(session, service, arguments, follow)) as lines:
         try:
             for line in lines:
-                sys.stdout.write(services.log_text(line, colours) + "\n")
+                sys.stdout.write(log_reader.log_text(line, colours) + "\n")
                 sys.stdout.flush()
         except BrokenPipeError:  # as after `| head`; Python would flush again at exit
             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
@@ -146,7 +80,7 @@ def execute(
     terminals. Exits with the command's exit code.
     """
     node = session.select_one(node) if node else None
-    sys.exit(services.execute(session, app, service, command or ["sh"], node, user, _has_terminal()))
+    sys.exit(containers.execute(session, app, service, command or ["sh"], node, user, _has_terminal()))
 
 
 @options.command()
@@ -162,7 +96,7 @@ def run(session: Session, app: str, service: str, command: tuple[str, ...], user
     It has the service's image, data and networks, but no published ports, and is removed afterwards. The default
     command is the service's own. Exits with the command's exit code.
     """
-    sys.exit(services.run(session, app, service, command, user, _has_terminal()))
+    sys.exit(containers.run(session, app, service, command, user, _has_terminal()))
 
 
 def _control(action: str, done: str, description: str) -> click.Command:
@@ -173,7 +107,7 @@ def _control(action: str, done: str, description: str) -> click.Command:
     @options.connection(wait=WAIT)
     @options.pass_session
     def command(session: Session, app: str, names: tuple[str, ...], timeout: int) -> None:
-        services.control(session, action, app, names, timeout)
+        control.run(session, action, app, names, timeout)
         session.say(f"{done} {' '.join([app, *names])}")
 
     return command
@@ -206,7 +140,7 @@ def start(session: Session, app: str, names: tuple[str, ...], without_quorum: bo
         return
     if session.dry_run:
         raise BadInput("--dry-run is only for --without-quorum", f"`rpiomega ps {app}` shows what is stopped")
-    services.control(session, "start", app, names, timeout)
+    control.run(session, "start", app, names, timeout)
     session.say(f"started {' '.join([app, *names])}")
 
 

@@ -30,7 +30,7 @@ from omega.cluster.services.service_states import Service
 from omega.system import schema
 from omega.system.routes import INGRESS_STACK
 from omega.system.service_data import VOLUME, Data
-from rpiomega.apps import services
+from rpiomega.apps import lock, logs, ps
 from rpiomega.commands import cli
 from rpiomega.errors import NodeError
 from rpiomega.site import load
@@ -141,11 +141,11 @@ def start(listed):
     """A function that starts `rpiomega` as a process. `docker` is the script of the stand-in for Docker."""
     program = f"""
 from omega.system import schema
-from rpiomega.commands import cli
+from rpiomega.__main__ import main
 from omega.cluster.services.service_list import ServiceList
 from rpiomega.remote.node import Node
 Node.step = lambda *_, **__: schema.decode(ServiceList, {dataclasses.asdict(listed)!r}, "result")
-cli.main()
+main()
 """
 
     def call(*arguments, docker="", **streams):
@@ -228,7 +228,7 @@ def test_without_a_swarm_no_command_guesses_a_node_or_sends_it_input(without_swa
 
 @pytest.mark.parametrize("is_assigned", [True, False])
 def test_a_node_that_the_swarm_has_lost_starts_only_its_own_app(manager, listed, monkeypatch, is_assigned):
-    monkeypatch.setattr(services.lock, "master_responds", lambda session: False)
+    monkeypatch.setattr(lock, "master_responds", lambda session: False)
     listed.services["vault"] = ServiceDetails(Service(0, 1, stack="vault", app_services=["main"]), [], tty=False)
     listed.nodes["id-off-line"].data[naming.label_of("vault")] = "here"
     started = []
@@ -250,7 +250,7 @@ def test_a_master_that_is_no_manager_reports_the_new_apps(manager, tmp_path):
 
 @pytest.mark.parametrize("starts", [True, False])
 def test_following_the_logs_of_a_new_app_waits_for_its_container(manager, listed, monkeypatch, starts):
-    monkeypatch.setattr(services, "NEW_APP_POLL_INTERVAL", 0)
+    monkeypatch.setattr(logs, "NEW_APP_POLL_INTERVAL", 0)
     listed.deployments.in_progress["vault"] = DeploymentProgress("m", ["main"], "pulling its images", 0)
     reports = [{}, {"vault": AppState(services={"main": ServiceState(RUNNING)})}]
 
@@ -316,12 +316,12 @@ def test_the_log_of_an_apps_supervisor_comes_from_the_swarm(listed, manager):
 def test_only_colours_reach_a_terminal():
     line = "\x1b[1;31mä\x1b]0;title\x07\x9b\u202e\x1b[>4m\rb\r".encode() + b"\xff\r"
     expected = "\x1b[1;31m" + r"ä\x1b]0;title\x07\x9b\u202e\x1b[>4m\rb\r\xff" + "\x1b[0m"
-    assert services.log_text(line, colours=True) == expected
+    assert logs.log_text(line, colours=True) == expected
 
 
 @pytest.mark.parametrize("script", ["exec sleep 1000", "exit 1"])
 def test_logs_fails_if_docker_hangs_or_fails_for_a_node_that_is_down(manager, monkeypatch, script):
-    monkeypatch.setattr(services, "LOG_TIMEOUT_NODE_DOWN", 0.2)
+    monkeypatch.setattr(logs, "LOG_TIMEOUT_NODE_DOWN", 0.2)
     result = invoke("logs", "db", docker=script)
     assert (result.exit_code, result.exception.__cause__.kind) == (1, "incomplete_logs")
     assert "off-line" in result.stderr
@@ -372,6 +372,30 @@ def test_exec_prefers_a_task_at_home_and_passes_input_and_exit_code(start, argum
     assert (process.returncode, stdout) == (7, f"{expected}\n".encode() + b"\0\xff\r\n"), stderr
 
 
+@pytest.fixture
+def vault(manager, listed):
+    """The app vault on w. Returns the calls that have waited for a backup."""
+    listed.services["vault"] = ServiceDetails(Service(1, 1, stack="vault", app_services=["main"]), [], tty=False)
+    listed.nodes["id-w"].data[naming.label_of("vault")] = "here"
+    waits = []
+    manager.answers[control.await_unpaused] = lambda node, _: waits.append(node.remote.name)
+    return waits
+
+
+@pytest.mark.parametrize(("state", "waits"), [("running", []), ("paused", ["w"])])
+def test_exec_uses_an_apps_first_container_and_waits_only_for_a_paused_one(vault, tmp_path, state, waits):
+    containers = f"echo vault-main-2 running; echo vault-main-1 {state}; echo --privileged running"
+    result = invoke("exec", "vault", "main", docker=f'[ "$1" != ps ] || {{ {containers}; }}')
+    assert (result.exit_code, vault) == (0, waits)
+    assert "exec --interactive vault-main-1 sh" in (tmp_path / "ssh-arguments").read_text()
+
+
+@pytest.mark.parametrize(("docker", "cause"), [("", "is not running"), ("echo no daemon >&2; exit 1", "no daemon")])
+def test_exec_tells_a_stopped_service_from_a_docker_that_fails(vault, docker, cause):
+    result = invoke("exec", "vault", "main", docker=docker)
+    assert (result.exit_code, cause in result.stderr) == (1, True), result.stderr
+
+
 def test_exec_requests_a_terminal_if_it_has_one(start, tmp_path):
     primary, secondary = os.openpty()
     with open(primary, "rb") as screen, open(secondary, "rb") as terminal:
@@ -397,4 +421,4 @@ def test_ssh_reaches_a_remote_node_and_forwards_nothing(start, tmp_path):
 )
 def test_ps_forgets_that_a_running_service_has_waited_for_its_port_but_not_a_crash(running, error, is_shown):
     service = Service(running=running, desired=2, nodes=[], error=error, error_time=100)
-    assert (error in services.describe_error(service, now=160)) == is_shown
+    assert (error in ps.describe_error(service, now=160)) == is_shown

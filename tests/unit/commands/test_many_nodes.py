@@ -12,8 +12,8 @@ from omega.backup.status import BackupState
 from omega.health.facts.cluster import ClusterStatus, ConsulMember, ConsulStatus, SwarmNode, SwarmStatus, as_seen_by
 from omega.plans.endpoints import Endpoints
 from omega.system.polling import until
+from rpiomega.apps import ps
 from rpiomega.backup.render import print_status
-from rpiomega.commands import services
 from rpiomega.errors import NodeError
 from rpiomega.health.dashboard import page
 from rpiomega.health.dashboard.snapshot import DashboardSnapshot
@@ -110,7 +110,7 @@ def test_backup_status_lists_each_node_whose_backup_may_be_incomplete():
 def test_ps_has_one_line_for_each_port_of_a_service_on_all_nodes():
     ports = [f"{node.address}:{port}" for port in (53, 9100) for node in SITE.nodes.values()]
     row = {"name": "agent", "running": 200, "desired": 200, "nodes": NAMES, "ports": ports, "status": ""}
-    _heading, *lines = services._table([row | {"urls": [], "public": [], "data": []}])
+    _heading, *lines = ps.table([row | {"urls": [], "public": [], "data": []}])
     assert [line.split()[-1] for line in lines] == ["10.0.1.1:53", "10.0.1.1:9100"]
 
 

@@ -16,7 +16,8 @@ RAW_SHELL = {
     # They stream a build, logs or a terminal.
     "apps/deploy/build.py",
     "apps/deploy/upload.py",
-    "apps/services.py",
+    "apps/execute.py",
+    "apps/logs.py",
     "commands/services.py",
     # They read secrets, which must not become the result of a job.
     "health/dashboard/dashboard_password.py",
