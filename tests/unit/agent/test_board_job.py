@@ -230,7 +230,7 @@ def test_the_same_sources_give_the_same_archive_and_no_cache_files():
 
 
 def test_an_old_python_gets_a_clear_error():
-    text = (Path(agent.__file__).parents[1] / "omega/agent/__main__.py").read_text()
+    text = (Path(__file__).parents[3] / "_utils/omega/agent/__main__.py").read_text()
     program = f"import sys; sys.version_info = (3, 7, 3); exec({text!r})"
     process = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
     assert process.returncode == 1
@@ -310,7 +310,7 @@ def test_annotations_of_all_steps_can_be_evaluated_by_python_39():
 
 def test_the_board_imports_only_the_steps_of_its_job():
     program = (
-        "import sys; from omega.agent import job; job.Step.from_json({'step': 'timezone.Timezone'});"
+        "import sys; from omega.agent import job; job.Step.from_json({'step': 'omega.board.timezone.Timezone'});"
         "print(*(name for name in sys.modules if name.startswith('omega.board.')))"
     )
     assert subprocess.check_output([sys.executable, "-c", program], text=True).split() == ["omega.board.timezone"]

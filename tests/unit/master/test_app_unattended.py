@@ -75,7 +75,7 @@ class Home(SimulatedCluster):
     def inspection_states(self, node):
         return {}
 
-    def notices_send(self, node, notice, cluster):
+    def update_notices_send(self, node, notice, cluster):
         self.notices[notice.time] = notice
 
     def images_inspect(self, node, names, logins):

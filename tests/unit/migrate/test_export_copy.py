@@ -30,7 +30,7 @@ FOLDER = naming.folder_of("shop")
 # acl(5) as the kernel has it: version 2, then (tag, rights, ID) of owner, user 999, group, mask, others.
 RIGHTS = [(1, 6, -1), (2, 6, 999), (4, 4, -1), (16, 6, -1), (32, 0, -1)]
 ACL = struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *entry) for entry in RIGHTS)
-SENDER = "import json, sys; from omega.apps.migrate import pipe; sys.exit(pipe.main(json.loads(sys.argv[1])))"
+SENDER = "import json, sys; from omega.apps.migrate import pipe; sys.exit(pipe.main(json.loads(sys.argv[1])['pipe']))"
 
 
 def start(*command):
