@@ -161,7 +161,7 @@ LONG_FILES = {
     "lab/test_firewall_lab.py": [
         "salt/firewall",
         "_utils/omega/board/network/firewall.py",
-        "_utils/omega/health/facts/firewall.py",
+        "_utils/omega/health/facts/examination.py",
         "bootstrap/rpiomega/setup/firewall.py",
         "bootstrap/rpiomega/site/firewall.py",
     ],

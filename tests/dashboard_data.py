@@ -3,11 +3,12 @@
 import html
 import math
 import re
+from dataclasses import replace
 from types import SimpleNamespace
 
 from omega.apps.model.naming import folder_of, label_of
 from omega.backup.status import BackupState
-from omega.health.facts.cluster import ClusterStatus
+from omega.health.facts.model import NodeFacts
 from omega.health.monitoring.history import History
 from omega.system import schema
 from rpiomega.health.dashboard.snapshot import DashboardSnapshot
@@ -85,6 +86,8 @@ def facts(down=()):
             }
             | {"celsius": None if name == "pi-4" else 45 + 3 * number, "uptime": 12 * DAY},
         }
+        if name in MANAGERS and not has_quorum:
+            result[name]["last_known"] = {"dns": [], "notes": ["https://notes.local"], "shop": ["https://shop.local"]}
     app = {"version": "1", "services": {"web": {"state": "running"}}, "release": "notes 3.1", "deployed": NOW - 3 * DAY}
     result["pi-2"] |= {"apps": {"notes": app}, "memory": {"notes": 42 * 10**6}}
     return {name: entry for name, entry in result.items() if name not in down}
@@ -114,9 +117,8 @@ def snapshot(down=(), reported=None, monitoring=True, **sections):
     reported = facts(down) if reported is None else reported
     cluster = view.compose(
         site(monitoring={}, **sections) if monitoring else site(**sections),
-        {name: schema.decode(ClusterStatus, entry, name) for name, entry in reported.items()},
+        {name: replace(schema.decode(NodeFacts, entry, name), backup=backup()) for name, entry in reported.items()},
         {name: SshError("unreachable", f"no answer from {ADDRESSES[name]}", "switch it on") for name in down},
-        {name: backup() for name in reported},
     )
     cluster.now = NOW
     return DashboardSnapshot(cluster, history(down) if monitoring else History())

@@ -30,7 +30,6 @@ monitoring.collector.settings:
           port: {{ monitoring.deputy_port }}
           alertmanager: http://{{ monitoring.alertmanager }}
         {%- endif %}
-        consul_config: {{ omega.consul.config_dir }}/consul.json
         backup_max_age: {{ omega.backup.max_age * 3600 if has_backups else 0 }}
         drill_max_age: {{ drill_days * 86400 if has_backups else 0 }}
         {%- if omega.backup.node == grains['id'] %}

@@ -17,7 +17,7 @@ from omega.apps.model import naming
 from omega.apps.records.record_store import AppRecord
 from omega.apps.run import control, inspection
 from omega.cluster.services.service_states import Service
-from omega.health.facts.cluster import ClusterStatus
+from omega.health.facts.model import NodeFacts
 from omega.plans import backups, kept, move, restore
 from omega.plans.cluster import Cluster, SiteFacts
 from omega.plans.facts import read_app_record
@@ -414,6 +414,6 @@ def status(world):
     facts = {}
     for node, machine in world.nodes.items():
         with machine.entered():
-            facts[node] = ClusterStatus(deployed=deployed, apps=inspection.states())
+            facts[node] = NodeFacts(deployed=deployed, apps=inspection.states())
     entries = [NodeEntry(node, node, "ready", data=world.swarm.labels.get(node, {})) for node in NODES]
     return list(services.check(ClusterView(_site(), facts, {}, managers={MASTER: facts[MASTER]}, swarm_nodes=entries)))

@@ -20,7 +20,7 @@ from omega.repository import backup_requests, disk_health, generations
 from omega.repository.backup_requests import BackupRequest
 from omega.repository.backup_state import StateFile, invalid_keys
 from omega.repository.disk_health import DiskHealth
-from omega.system import dockerd, files, formats, layout
+from omega.system import dockerd, files, formats, layout, process
 from omega.system.schema import Keys, Timestamp
 
 STATE = f"{layout.BACKUP_STATE}/state.json"
@@ -205,8 +205,8 @@ def journal(board: Board, unit: str) -> str:
     """Return the last non-routine line of a unit's journal, or ""."""
     if not board.has("journalctl"):
         return ""
-    logged = board.shell.run(["journalctl", "-u", unit, "-n", "15", "--no-pager", "-o", "cat"])
-    lines = [line.strip() for line in logged.output.splitlines() if line.strip() and not _ROUTINE.search(line)]
+    logged = process.logged(["journalctl", "-u", unit, "-n", "15", "--no-pager", "-o", "cat"])
+    lines = [line.strip() for line in logged.stdout.splitlines() if line.strip() and not _ROUTINE.search(line)]
     return lines[-1] if lines else ""
 
 

@@ -74,9 +74,8 @@ STEPS = {
     "drill": "restore drill",
     "usb_disk": "mounting the USB disk",
     # Inspection
-    "examine_board": "examining the board",
     "probe_ports": "testing the ports",
-    "read_cluster_status": "reading its status",
+    "read_facts": "reading its state",
     # Removing and replacing nodes
     "delete_data": "deleting the data",
     "delete_key": "deleting its Salt key",

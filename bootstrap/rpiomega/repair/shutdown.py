@@ -9,7 +9,8 @@ from __future__ import annotations
 import contextlib
 
 from omega.apps.run.replicas import Replicas
-from omega.health.facts.cluster import ClusterStatus, read_cluster_status
+from omega.health.facts.model import FactsRequest, NodeFacts
+from omega.health.facts.node import read_facts
 from omega.health.monitoring.alerts import silence_alerts
 from omega.system import systemctl
 from omega.system.polling import NotYet, TimedOut, until
@@ -36,12 +37,12 @@ def shutdown(session: Session, names: list[str] | None, force: bool) -> None:
     """
     session.require_confirmable()
     remotes: dict[str, Remote] = {}
-    facts: dict[str, ClusterStatus] = {}
+    facts: dict[str, NodeFacts] = {}
 
     def query(row: Row) -> None:
         node = session.node(row.name, row)
         remotes[row.name] = node.remote
-        facts[row.name] = node.query(read_cluster_status)
+        facts[row.name] = node.query(read_facts, FactsRequest(["swarm", "consul", "storage"]))
 
     session.warn(f"querying {count(len(session.site.nodes), 'node')}...")
     errors = session.run(session.site.nodes, query, quiet=True, all_at_once=True).errors
@@ -76,7 +77,7 @@ def shutdown(session: Session, names: list[str] | None, force: bool) -> None:
         raise ChecksFailed
 
 
-def _replicated_apps_on(names: list[str], facts: dict[str, ClusterStatus]) -> list[str]:
+def _replicated_apps_on(names: list[str], facts: dict[str, NodeFacts]) -> list[str]:
     """Return the replicated apps that run on these nodes."""
     replicas = Replicas({name: status.pool for name, status in facts.items() if status.pool})
     return [app for app in replicas.leaving(names) if replicas.apps[app].leased]
@@ -129,7 +130,7 @@ def _quorum_loss(quorum: Quorum, leaving: int) -> str:
     return f"would lose its quorum: {left} of {quorum.total} voters would remain, and {quorum.needed} are needed"
 
 
-def describe_impact(facts: dict[str, ClusterStatus], names: list[str], everything: bool) -> list[str]:
+def describe_impact(facts: dict[str, NodeFacts], names: list[str], everything: bool) -> list[str]:
     """Return the lines that tell the user which containers and services will stop."""
     services = sorted({name for status in facts.values() for name in status.deployed})
     lines = [f"{name}: {count(facts[name].swarm.running, 'container')}" for name in names if name in facts]

@@ -11,8 +11,9 @@ from swarm_site import until
 
 from omega.agent import api
 from omega.agent.board import Board
-from omega.health.facts import cluster
-from omega.health.facts.cluster import ClusterStatus, ConsulStatus
+from omega.health.facts.consul import ConsulStatus
+from omega.health.facts.model import NodeFacts
+from omega.health.facts.swarm import Engine, swarm_node, swarm_status
 from rpiomega.health.status import evaluate, view
 from rpiomega.site.schema import Site
 
@@ -45,7 +46,7 @@ def init(daemon):
 
 def listed(dockerds):
     """The swarm's nodes, as `status` reads them on pi1 after an apply."""
-    return [replace(cluster._node(node), vouched=True) for node in dockerds["pi1"].client().api.nodes()]
+    return [replace(swarm_node(node), vouched=True) for node in dockerds["pi1"].client().api.nodes()]
 
 
 def reachable(dockerds):
@@ -64,11 +65,11 @@ def findings(dockerds, names=NAMES, **changed):
         info = {"Swarm": {"LocalNodeState": "inactive"}}
         if dockerds[name].dockerd.poll() is None:
             info = dockerds[name].client().info()
-        swarm = dataclasses.replace(cluster._swarm(info, ""), **changed.get(name, {}))
+        swarm = dataclasses.replace(swarm_status(Engine(info)), **changed.get(name, {}))
         nodes = listed(dockerds) if name == "pi1" else []
         services = {"salt-minion": True, "salt-master": True}
         consul = ConsulStatus(record={"state": "ready", "cluster_id": swarm.cluster_id} if name == "pi1" else {})
-        facts[name] = ClusterStatus(swarm, nodes, consul=consul, services=services)
+        facts[name] = NodeFacts(swarm=swarm, nodes=nodes, consul=consul, services=services)
     roles = {name: ["manager", *(["master"] if name == "pi1" else [])] for name in names}
     nodes = {name: {"name": name, "address": dockerds[name].address, "roles": roles[name]} for name in names}
     site = Site.model_validate({"cluster": "omega", "nodes": nodes})

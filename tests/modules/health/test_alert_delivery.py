@@ -22,13 +22,14 @@ from omega.agent.errors import StepError
 from omega.agent.shell import ShellResult
 from omega.apps.records import update_notices
 from omega.apps.run import replicas
+from omega.backup import status as backup_status
 from omega.board.site import nodes as site_nodes
 from omega.health.monitoring import collector, watchdog
 from omega.health.monitoring.alertmanager import active
 from omega.health.monitoring.alerts import deliver_test_alert
 from omega.health.monitoring.backup_alerts import BackupAlerts
 from omega.health.monitoring.settings import BackupAlertSettings, DeputySettings, MonitoringSettings
-from omega.system import formats, local_api
+from omega.system import dockerd, files, formats, local_api
 from omega.system.polling import until
 
 SECRET = "s3cret-t0pic"
@@ -213,12 +214,12 @@ def small_board(alertmanager, receiver, tmp_path, monkeypatch):
     step = alertmanager({"history": False, "alerts": {"ntfy": "a"}, "heartbeat": "b"}, secrets)
     settings = BackupAlertSettings("omega", step.request.arguments["address"])
     limits = MonitoringSettings("pi1", "", backup_max_age=DAY, drill_max_age=14 * DAY)
-    monkeypatch.setattr(collector, "BACKUP_STATE", tmp_path / "state.json")
-    monkeypatch.setattr(collector, "DOCKER_PID_FILE", tmp_path / "absent")
+    board = Board(str(tmp_path))
+    monkeypatch.setattr(dockerd, "is_running", lambda: False)
 
     def watch(state, seconds=0):
-        collector.BACKUP_STATE.write_text(formats.BACKUP_STATE.dumps(state) if state else "damaged")
-        (tmp_path / "rpiomega.prom").write_text(collector.collect(limits)[0])
+        files.write(board.path(backup_status.STATE), formats.BACKUP_STATE.dumps(state) if state else "damaged")
+        (tmp_path / "rpiomega.prom").write_text(collector.collect(board, limits)[0])
         watcher = BackupAlerts(settings, "pi1", tmp_path / "rpiomega.prom")
         for now in (0, seconds / 2, seconds):
             watcher.step(now)

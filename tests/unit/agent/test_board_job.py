@@ -32,8 +32,9 @@ from omega.board.salt.minion import Minion
 from omega.board.salt.salt_onedir import AptRepository
 from omega.board.sources import ConfigureSources
 from omega.cluster.membership import Membership, read_membership
-from omega.health.facts.cluster import ClusterStatus, read_cluster_status
-from omega.health.facts.doctor import Endpoint, probe_ports
+from omega.health.facts.model import FactsRequest, NodeFacts
+from omega.health.facts.node import read_facts
+from omega.health.facts.ports import Endpoint, probe_ports
 from omega.system import schema
 from rpiomega.remote import agent
 
@@ -325,7 +326,10 @@ def test_results_round_trip_to_the_workstation(board, run):
         (Master("onedir"), str),
         (Minion("pi1", "10.0.0.1", "onedir"), str),
         (Call.of(read_fingerprint), str),
-        (Call.of(read_cluster_status), ClusterStatus),
+        (
+            Call.of(read_facts, FactsRequest(["swarm", "consul", "apps", "system", "storage", "damage", "master"])),
+            NodeFacts,
+        ),
         (Call.of(read_backup_state), BackupState),
     ]
     events, code = run(board, [step.to_json() for step, _ in steps], dry_run=True)
@@ -338,7 +342,7 @@ def test_results_round_trip_to_the_workstation(board, run):
 
 def test_a_board_reports_whether_it_was_bootstrapped(board, run):
     def blank():
-        events, _ = run(board, [Call.of(read_cluster_status).to_json()], dry_run=True)
+        events, _ = run(board, [Call.of(read_facts, FactsRequest(["system"])).to_json()], dry_run=True)
         return next(event["data"]["blank"] for event in events if event["event"] == "done")
 
     assert blank()

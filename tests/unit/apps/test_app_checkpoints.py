@@ -25,7 +25,7 @@ from omega.apps.run.release import ReleaseOptions
 from omega.apps.run.runtime import App, AppError
 from omega.backup import releases, retention
 from omega.backup.groups import BackupGroup
-from omega.health.facts.storage import FileSystem
+from omega.health.facts.model import FileSystem
 from omega.repository import restic
 from omega.repository.catalog import CHECKPOINT_TAG, DELETED_TAG, EXPIRING_TAG, PRECOPY_TAG
 from omega.system import files, job, layout, service_data

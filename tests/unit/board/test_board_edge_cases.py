@@ -11,7 +11,9 @@ from omega.board import service
 from omega.board.salt import salt_pip, saltkeys
 from omega.board.salt.inventory import SUMS, ServedFile, known_sums, missing_files
 from omega.board.salt.minion import Minion
-from omega.health.facts.cluster import _node, read_cluster_status
+from omega.health.facts.model import FactsRequest
+from omega.health.facts.node import read_facts
+from omega.health.facts.swarm import swarm_node
 from omega.system import layout, process, systemctl
 from omega.system.errors import Failure
 
@@ -79,15 +81,15 @@ def test_a_unit_that_does_not_start_is_reported_with_the_cause_from_its_journal(
 
 def test_a_node_that_has_not_reported_to_its_swarm_is_shown_by_its_id():
     silent = {"ID": "x1", "Description": {}, "Status": {"State": "unknown"}}
-    assert _node(silent).name == "x1"
-    assert _node({**silent, "Description": {"Hostname": "pi4"}}).name == "pi4"
+    assert swarm_node(silent).name == "x1"
+    assert swarm_node({**silent, "Description": {"Hostname": "pi4"}}).name == "pi4"
 
 
 def test_node_list_error_comes_from_the_engine(board, monkeypatch):
     said = {"/info": ({"Swarm": {"LocalNodeState": "active", "ControlAvailable": True}}, "")}
     said["/version"] = ({"Version": "29.0"}, "")
     monkeypatch.setattr(api, "docker", lambda board, path, *_: said.get(path, (None, "500: no leader")))
-    status = read_cluster_status(board)
+    status = read_facts(board, FactsRequest(["swarm"]))
     assert (status.nodes, status.swarm.error) == ([], "500: no leader")
 
 

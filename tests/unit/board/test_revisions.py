@@ -14,10 +14,10 @@ import salt.crypt as salt_crypt
 
 from omega.board.formula import catch_up, digests, revisions
 from omega.board.formula.revisions import MEMBERS, PAGE, STATES, Applied, Revision
-from omega.health.facts.cluster import ClusterStatus
+from omega.health.facts.model import NodeFacts
 from omega.system import events, process
 from rpiomega.health.dashboard import household, login, server
-from rpiomega.health.status import revisions as findings
+from rpiomega.health.status.evaluate import check_last_apply
 from rpiomega.health.status.view import ClusterView
 from rpiomega.site.schema import Site
 
@@ -252,6 +252,6 @@ def test_status_names_the_nodes_that_have_missed_an_apply(master, worker, behind
         "m": {"name": "m", "address": "192.168.1.10", "roles": ["master", "manager"]},
         "w": {"name": "w", "address": "192.168.1.11"},
     }
-    facts = {"m": ClusterStatus(applied=master), "w": ClusterStatus(applied=worker)}
+    facts = {"m": NodeFacts(applied=master), "w": NodeFacts(applied=worker)}
     cluster = ClusterView(Site.model_validate({"cluster": "omega", "nodes": nodes}), facts, {})
-    assert [finding.node for name in nodes for finding in findings.check(cluster, name)] == behind
+    assert [finding.node for name in nodes for finding in check_last_apply(cluster, name)] == behind

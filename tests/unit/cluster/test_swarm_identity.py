@@ -18,7 +18,7 @@ from omega.cluster.swarm.member.facts import MemberFacts, MemberSpec
 from omega.cluster.swarm.nodes import labels, plan
 from omega.cluster.swarm.nodes import run as nodes_run
 from omega.cluster.swarm.record import NODES, StoreSnapshot, SwarmMembership, SwarmRecord, snapshot_of
-from omega.health.facts import cluster
+from omega.health.facts import consul
 
 ADDRESSES = {"boss": "192.0.2.1", "db": "192.0.2.2", "evil": "192.0.2.3"}
 SITE = {"nodes": {name: {"address": address, "roles": ["worker"]} for name, address in ADDRESSES.items()}}
@@ -201,4 +201,4 @@ def test_an_advertise_address_is_kept(address):
 
 def test_status_reads_a_key_that_is_nested_too_deeply():
     entries = [{"Key": NODES + "evil", "Value": base64.b64encode(b"[" * 100_000)}]
-    assert cluster._published(entries) == {"evil": cluster.Published()}
+    assert consul._published(entries) == {"evil": consul.Published()}

@@ -9,7 +9,9 @@ from rich.console import Console
 
 from omega.apps.run.urls import Answer
 from omega.backup.status import BackupState
-from omega.health.facts.cluster import ClusterStatus, ConsulMember, ConsulStatus, SwarmNode, SwarmStatus, as_seen_by
+from omega.health.facts.consul import ConsulMember, ConsulStatus, as_seen_by
+from omega.health.facts.model import NodeFacts
+from omega.health.facts.swarm import SwarmNode, SwarmStatus
 from omega.plans.endpoints import Endpoints
 from omega.system.polling import until
 from rpiomega.apps import ps
@@ -44,7 +46,7 @@ SWARM_NODES = [SwarmNode(name, name, "ready", name in MANAGERS, True, name == NA
 
 def healthy_facts(name, version="29.0"):
     consul = ConsulStatus(members=MEMBERS, leader=MEMBERS[NAMES[0]].address)
-    return ClusterStatus(
+    return NodeFacts(
         swarm=SwarmStatus("", "active", name in MANAGERS, name, SITE.nodes[name].address, "swarm1", version, 1),
         nodes=SWARM_NODES if name in MANAGERS else [],
         consul=as_seen_by(name, consul),

@@ -11,9 +11,10 @@ from click.testing import CliRunner
 
 from omega.agent import rpc
 from omega.board.usage import Usage
-from omega.health.facts.system import PowerFacts
+from omega.health.facts.owners import Owner
+from omega.health.facts.power import PowerFacts
 from omega.health.top import model
-from omega.health.top.model import Consumer, Disk, DiskItem, NodeResources, Owner
+from omega.health.top.model import Consumer, Disk, DiskItem, NodeResources
 from omega.health.top.resources import read_resources
 from rpiomega.commands.cli import main
 from rpiomega.errors import NodeError

@@ -28,7 +28,7 @@ from omega.plans.cluster import Cluster, SiteFacts
 from omega.system import files, formats, layout, schema
 from omega.system.errors import Failure
 from rpiomega.apps import records
-from rpiomega.health.doctor import stored_files as findings
+from rpiomega.health.doctor import storage as findings
 
 RECORD = AppRecord(NOW, 300, ingress_option="diary", version=VERSION, node="pi2", auto_update=True)
 DAMAGE = {
@@ -62,7 +62,7 @@ def damaged(secrets, request):
 
 
 def findings_of(root):
-    return list(findings.check("pi1", stored_files.find(Board(str(root)))))
+    return list(findings.damaged_files("pi1", stored_files.find(Board(str(root)))))
 
 
 def test_a_plan_refuses_the_app_and_still_reads_the_others(damaged, monkeypatch):

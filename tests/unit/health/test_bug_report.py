@@ -16,11 +16,11 @@ from click.testing import CliRunner
 from fake_node import FakeNode
 
 from omega.agent.board import Board
-from omega.agent.shell import Shell, ShellResult
 from omega.board.network import rollback
-from omega.health.facts import bug_report
 from omega.health.facts.journal import JournalError
-from omega.system import files
+from omega.health.facts.model import FactsRequest, NodeFacts
+from omega.health.facts.node import read_facts
+from omega.system import files, process
 from rpiomega.commands import cli
 from rpiomega.errors import NodeError
 from rpiomega.health.bug_report import history, phrases, run
@@ -100,11 +100,7 @@ class Home:
         (folder / "site.sls").write_text(yaml.safe_dump({"rpiomega": SITE}))
         files.write(str(folder / "wifi"), IN_SITE["Wi-Fi passphrase"], 0o600)
         self.node = FakeNode(
-            {
-                bug_report.read_board_report: lambda node, _: bug_report.read_board_report(
-                    self.board(node.remote.name)
-                ),
-            }
+            {read_facts: lambda node, call: read_facts(self.board(node.remote.name), FactsRequest(**call["request"]))}
         ).install(monkeypatch)
         monkeypatch.chdir(folder)
         monkeypatch.setenv("XDG_STATE_HOME", str(folder / "state"))
@@ -113,14 +109,14 @@ class Home:
         monkeypatch.setattr(run, "diagnose", lambda *_: Diagnosis(self.findings, {}, {}))
         monkeypatch.setattr(run, "_program_version", lambda *_: "1.0")
         monkeypatch.setattr(Board, "has", lambda board, command: command == "journalctl")
-        monkeypatch.setattr(Shell, "run", lambda shell, argv, **_: self._run(argv))
+        monkeypatch.setattr(process, "logged", lambda argv, **_: self._run(argv))
 
     def _run(self, argv):
         if argv[0] != "journalctl":
-            return ShellResult(0, "")
+            return process.Result(0, "")
         is_kernel = "_TRANSPORT=kernel" in argv
         entries = [entry for entry in self.journal if (entry["_TRANSPORT"] == "kernel") == is_kernel]
-        return ShellResult(0, "\n".join(map(json.dumps, entries)))
+        return process.Result(0, "\n".join(map(json.dumps, entries)))
 
     def board(self, name):
         return Board(str(self.folder / name))
@@ -242,7 +238,7 @@ def test_a_crash_of_the_doctor_is_in_the_report(home, monkeypatch):
 
 
 def test_a_board_without_sudo_is_described_by_the_shell(home):
-    home.node.answers[bug_report.read_board_report] = SshError("sudo", "Permission denied", "")
+    home.node.answers[read_facts] = SshError("sudo", "Permission denied", "")
     text = home.report()
     assert "Permission denied" in text
     assert re.search(r"(?m)^system .*Linux", text.partition("## Node pi-2")[2])
@@ -311,11 +307,9 @@ def test_the_fixed_parts_of_our_messages_and_well_known_errors_remain(message, e
 def test_a_worker_can_neither_flood_nor_stall_the_report(home, unit):
     flood = " ".join([unit * (3900 // len(unit))] * 3)
     facts = {f"{number}": flood for number in range(100)}
-    answer = bug_report.BoardReport(facts, facts, [JournalError(1e300, "docker", flood)] * 100)
-    real = home.node.answers[bug_report.read_board_report]
-    home.node.answers[bug_report.read_board_report] = lambda node, call: (
-        answer if node.remote.name == "pi-2" else real(node, call)
-    )
+    answer = NodeFacts(safe_lines=facts, unreadable=facts, journal_errors=[JournalError(1e300, "docker", flood)] * 100)
+    real = home.node.answers[read_facts]
+    home.node.answers[read_facts] = lambda node, call: answer if node.remote.name == "pi-2" else real(node, call)
     text = home.report()
     assert len(text) < 50_000
     assert text.replace("\n", "").isprintable()

@@ -1,7 +1,6 @@
 """`rpiomega dashboard`: the page's content, its sources and its server. tests/lab has the tests with a browser."""
 
 import dataclasses
-import functools
 import json
 import re
 import socket
@@ -20,10 +19,9 @@ from omega.agent.board import Board
 from omega.agent.errors import StepError
 from omega.apps.model.naming import folder_of
 from omega.apps.model.state import ServiceState
-from omega.backup.jobs import read_backup_state
 from omega.board import usage
-from omega.health.facts.cluster import ClusterStatus, read_cluster_status
-from omega.health.monitoring.alerts import MonitoringHealth, read_monitoring_health
+from omega.health.facts.model import NodeFacts
+from omega.health.facts.node import read_facts
 from omega.health.monitoring.history import History, PastAlert, read_metric_history
 from omega.repository.backup_requests import BackupRequest
 from omega.system import events, local_api, schema
@@ -186,7 +184,50 @@ def test_a_backup_counts_only_for_the_data_that_it_contains():
 def test_the_tiles_follow_a_dead_board_and_outlast_the_quorum():
     states = {name: tile.state.value for name, tile in tiles(data.snapshot(["pi-2"])).items()}
     assert states == {"dns": "Running", "notes": "Down", "shop": "Down"}
-    assert [tile.state.value for tile in tiles(data.snapshot(["pi-1", "pi-3"])).values()] == ["Running"]
+
+
+def test_without_a_quorum_the_last_known_apps_are_down_and_a_running_one_opens():
+    snapshot = data.snapshot(["pi-1", "pi-3"])
+    states = {name: tile.state.value for name, tile in tiles(snapshot).items()}
+    assert states == {"dns": "Down", "notes": "Running", "shop": "Down"}
+    assert data.shortcuts(page.render(snapshot, live=False)) == {"notes": "https://notes.local", "shop": "#app-shop"}
+
+
+def with_worker(web, worker, silent=""):
+    """Return a snapshot in which the app notes has two services in these states."""
+    reported = data.facts()
+    reported["pi-3"]["deployed"]["notes"] |= {"app_services": ["web", "worker"], "is_probed": True, "silent": silent}
+    reported["pi-2"]["apps"]["notes"]["services"] = {"web": {"state": web}, "worker": {"state": worker}}
+    return data.snapshot(reported=reported)
+
+
+@pytest.mark.parametrize(
+    ("worker", "state"), [("stopped", "Degraded"), ("restarting", "Degraded"), ("starting", "Starting")]
+)
+def test_an_app_that_answers_without_a_background_service_still_opens(worker, state):
+    snapshot = with_worker("running", worker)
+    assert tiles(snapshot)["notes"].state.value == state
+    assert data.shortcuts(page.render(snapshot, live=False))["notes"] == "https://notes.local"
+    assert ("notes is degraded" in sections(snapshot)["summary"]) == (state == "Degraded")
+
+
+@pytest.mark.parametrize(
+    ("web", "worker", "summary"),
+    [("stopped", "stopped", "stopped"), ("stopped", "running", "stopped"), ("restarting", "running", "down")],
+)
+def test_the_summary_names_an_app_whose_page_is_stopped_or_failing(web, worker, summary):
+    assert sections(with_worker(web, worker, "status 503"))["summary"] == f"home notes is {summary}."
+
+
+def test_the_masters_records_have_the_version_of_a_dead_nodes_app_and_the_time_of_a_restarted_stack():
+    reported = data.facts(["pi-2"])
+    record = {"release": "notes 3.1", "deployed": data.NOW - 3 * data.DAY}
+    reported["pi-1"]["recorded"] = {"notes": record, "shop": {"deployed": data.NOW - 5 * data.DAY}}
+    for service in reported["pi-3"]["deployed"].values():
+        service["updated"] = data.NOW
+    found = tiles(data.snapshot(["pi-2"], reported))
+    assert found["notes"].details["Version"] == "notes 3.1"
+    assert [found[name].details["Deployed"] for name in ("notes", "shop", "dns")] == ["3 d ago", "5 d ago", "0 min ago"]
 
 
 def test_a_failed_task_of_an_app_is_a_finding_of_the_apps_node():
@@ -342,8 +383,8 @@ def nodes(monkeypatch, tmp_path):
     """The fake that answers for all nodes; `node.remote` is a node's name."""
     monkeypatch.setenv("RPIOMEGA_LOGS", str(tmp_path))
     monkeypatch.setattr(Session, "node", lambda _session, name, _row=None: Node(name))
-    facts = {name: schema.decode(ClusterStatus, entry, name) for name, entry in data.facts().items()}
-    answers = {read_cluster_status: lambda node, _: facts[node.remote], read_monitoring_health: MonitoringHealth()}
+    facts = {name: schema.decode(NodeFacts, entry, name) for name, entry in data.facts().items()}
+    answers = {read_facts: lambda node, _: facts[node.remote]}
     return FakeNode(answers).install(monkeypatch)
 
 
@@ -355,14 +396,14 @@ def export(site_file):
 
 
 def test_the_history_is_one_job_that_runs_while_the_nodes_are_queried(nodes, site_file):
-    both_running, status = threading.Barrier(2, timeout=30), nodes.answers[read_cluster_status]
+    both_running, status = threading.Barrier(2, timeout=30), nodes.answers[read_facts]
 
     def answer(node, step):
         if node.remote == "pi-2":
             both_running.wait()
         return data.history() if "queries" in step else status(node, step)
 
-    nodes.answers |= {read_cluster_status: answer, read_metric_history: answer}
+    nodes.answers |= {read_facts: answer, read_metric_history: answer}
     html = export(site_file(monitoring={"node": "pi-2"}))
     assert (html.count(PLOT), nodes.dry_runs, "<script" in html) == (15, [True] * 5, False)
 
@@ -381,7 +422,7 @@ def test_a_prometheus_that_does_not_respond_is_an_error_of_the_step(monkeypatch)
         closed.bind(("127.0.0.1", 0))
         monkeypatch.setattr("omega.health.monitoring.prometheus.ADDRESS", f"http://127.0.0.1:{closed.getsockname()[1]}")
         with pytest.raises(StepError):
-            gauges.READ_HISTORY.on(Board()).result()
+            read_metric_history(*gauges.HISTORY_QUERY)
 
 
 def test_requests_share_a_recent_page_and_a_later_one_reads_the_site_file_again(
@@ -503,11 +544,8 @@ def household(tmp_path, monkeypatch):
 
 
 def answers(down=()):
-    backup = {read_backup_state.__name__: {"result": dataclasses.asdict(data.backup())}}
-    return {
-        name: json.dumps({read_cluster_status.__name__: {"result": entry}, **backup}).encode()
-        for name, entry in data.facts(down).items()
-    }
+    backup = {"backup": dataclasses.asdict(data.backup())}
+    return {name: json.dumps({"facts": entry | backup}).encode() for name, entry in data.facts(down).items()}
 
 
 @pytest.mark.parametrize("down", [[], ["pi-1"], ["pi-2"], ["pi-1", "pi-3"]])
@@ -518,18 +556,23 @@ def test_a_manager_shows_what_the_workstation_shows(household, down):
     assert found == expected
 
 
-@pytest.mark.parametrize(
-    "answer", [b"", b"[]", b"[" * 50000, b'{"read_cluster_status": {"result": {"blank": 1}}}', b"\xff"]
-)
+@pytest.mark.parametrize("answer", [b"", b'{"facts": {"swa'])
+def test_a_node_that_shuts_down_while_it_is_asked_is_offline(household, answer):
+    shown = sections(household(answers() | {"pi-4": answer}))
+    assert "pi-4 is offline" in shown["summary"] and "JSON" not in shown["findings"]
+
+
+@pytest.mark.parametrize("answer", [b"{}", b"[]", b'{"facts": {"blank": 1}}', b"\xff"])
 def test_an_invalid_answer_is_a_finding_about_its_node(household, answer):
     snapshot = household(answers() | {"pi-4": answer})
     assert snapshot.cluster.unreachable["pi-4"].kind == "invalid_answer" and "notes" in sections(snapshot)["apps"]
 
 
 def test_a_nodes_answer_lacks_the_masters_site_file(monkeypatch):
-    @functools.wraps(read_cluster_status)
-    def read(board, ingress):
-        return ClusterStatus(site="password: hunter2")
+    monkeypatch.setattr(facts, "read_facts", lambda *_: NodeFacts(site="password: hunter2", b2="5.0"))
+    assert facts.answer(data.site(backup={}), "pi-1").facts == NodeFacts(b2="5.0")
 
-    monkeypatch.setattr(f"{read.__module__}.{read.__name__}", read)
-    assert "hunter2" not in json.dumps(facts.answer(data.site(backup={}), "pi-1"))
+
+def test_an_answer_that_is_nested_too_deeply_costs_only_its_node(household):
+    snapshot = household(answers() | {"pi-4": b"[" * 50000})
+    assert list(snapshot.cluster.unreachable) == ["pi-4"] and "notes" in sections(snapshot)["apps"]

@@ -5,6 +5,7 @@ import io
 import os
 import socket
 import time
+from dataclasses import replace
 from types import SimpleNamespace
 
 import claims
@@ -13,10 +14,11 @@ from rich.console import Console
 
 from omega.agent.board import Board
 from omega.backup.status import BackupState
+from omega.health.facts import examination, storage
 from omega.health.facts import ports as board_ports
-from omega.health.facts import storage, system
-from omega.health.facts.doctor import BoardFacts
+from omega.health.facts.model import NodeFacts
 from omega.health.facts.ports import Endpoint
+from omega.health.facts.power import PowerFacts, read_power
 from omega.system import files, layout, mounts, schema
 from rpiomega.health.doctor import ports, power, report, run
 from rpiomega.health.doctor.evaluate import evaluate
@@ -49,7 +51,7 @@ def healthy(name="n1", address=None):
         "host_keys": {"ssh-ed25519": f"SHA256:{name}"},
         "addresses": [{"device": "eth0", "address": address or f"192.168.1.{name[1]}", "prefix": 24, "dynamic": False}],
         "boot": {"memory_cgroup": True, "machine": "aarch64", "userland": "arm64"},
-        "memory_mb": 3792,
+        "usage": {"memory_total": 3792 << 20},
         "power": {"throttled": 0, "celsius": 48.3},
         "clock": {"synchronised": True, "offset": 0.1},
         "file_systems": {
@@ -64,14 +66,14 @@ def healthy(name="n1", address=None):
         "vxlan_error": "",
         "has_ipvs": True,
         "firewall": {"configured": False, "loaded": False, "nodes": [], "docker_rules_missing": False},
-        "stopped_units": {},
+        "services": {"docker": True, "salt-minion": True, "salt-master": False},
         "conflicting_software": [],
         "unsafe_master_settings": [],
     }
 
 
 def decoded(**facts):
-    return schema.decode(dict[str, BoardFacts], facts, "facts")
+    return schema.decode(dict[str, NodeFacts], facts, "facts")
 
 
 def test_a_healthy_board_has_no_findings():
@@ -84,7 +86,7 @@ FAULTS = [
     ("power celsius", 82.0, "temperature", "warning"),
     ("boot memory_cgroup", False, "memory-cgroup", "error"),
     ("boot userland", "armhf", "userland", "warning"),
-    ("memory_mb", 425, "memory", "warning"),
+    ("usage memory_total", 425 << 20, "memory", "warning"),
     ("file_systems / free_mb", 1500, "space", "warning"),
     ("file_systems / free_mb", 300, "space", "error"),
     ("file_systems /mnt/data free_mb", 40_000, "space", "warning"),
@@ -112,7 +114,7 @@ FAULTS = [
     ("firewall configured", True, "firewall", "error"),
     ("firewall loaded", True, "firewall", "warning"),
     ("firewall docker_rules_missing", True, "docker-rules", "error"),
-    ("stopped_units", {"docker": "failed"}, "docker", "error"),
+    ("services docker", False, "docker", "error"),
     ("conflicting_software", ["k3s"], "conflict", "warning"),
     ("unsafe_master_settings", ["auto_accept"], "master-config", "error"),
 ]
@@ -135,12 +137,14 @@ def test_each_fault_causes_exactly_its_finding(path, value, check, severity):
 )
 def test_a_master_with_1_gb_should_leave_monitoring_to_another_node(monitoring, nodes, checks):
     cluster = site(nodes).model_copy(update={"monitoring": Monitoring(**monitoring)})
-    assert [finding.check for finding in evaluate(cluster, decoded(n1={**healthy(), "memory_mb": 905}))] == checks
+    assert [
+        finding.check for finding in evaluate(cluster, decoded(n1={**healthy(), "usage": {"memory_total": 905 << 20}}))
+    ] == checks
 
 
 @pytest.mark.parametrize(("memory_mb", "small"), [(425, ["n1"]), (856, [])])
 def test_512_mb_is_enough_only_for_a_worker_and_1_gb_for_the_master(memory_mb, small):
-    facts = decoded(**{name: {**healthy(name), "memory_mb": memory_mb} for name in ("n1", "n2")})
+    facts = decoded(**{name: {**healthy(name), "usage": {"memory_total": memory_mb << 20}} for name in ("n1", "n2")})
     assert [finding.node for finding in evaluate(site(managers=0), facts) if finding.check == "memory"] == small
 
 
@@ -174,7 +178,7 @@ def test_the_sensors_are_those_of_the_alerts(tmp_path, monkeypatch):
     for name, text in sensors.items():
         files.write(f"{tmp_path}/sys/class/{name}", text)
     monkeypatch.setattr(Board, "has", lambda board, command: False)
-    assert system.power(Board(str(tmp_path))) == system.PowerFacts(throttled=1, celsius=85)
+    assert read_power(Board(str(tmp_path))) == PowerFacts(throttled=1, celsius=85)
 
 
 def test_each_local_disk_is_measured_once_and_no_share(tmp_path, monkeypatch):
@@ -193,9 +197,12 @@ def test_each_local_disk_is_measured_once_and_no_share(tmp_path, monkeypatch):
 
 
 def test_the_backups_have_the_findings_of_status(pool, tmp_path, monkeypatch):
-    answers = {"examine_board": decoded(n1=healthy())["n1"], "read_backup_state": BackupState(configured=True)}
+    def query(_function, request):
+        backup = BackupState(configured=True) if request.has_backups else None
+        return replace(decoded(n1=healthy())["n1"], backup=backup)
+
     monkeypatch.setattr(run.reach, "board", lambda *_, **__: SimpleNamespace(connect=lambda wait: None))
-    monkeypatch.setattr(run, "Node", lambda *_: SimpleNamespace(query=lambda call, *_: answers[call.__name__]))
+    monkeypatch.setattr(run, "Node", lambda *_: SimpleNamespace(query=query))
     session = Session(log_dir=tmp_path)
     session.site = site(1).model_copy(update={"backup": Backup(bucket="backups")})
     session.pool = pool(Settings("pi"))
@@ -293,7 +300,7 @@ def test_a_node_that_was_not_examined_is_reported_with_its_log(pool, tmp_path, m
 def test_dns_is_tested_with_the_host_that_apt_connects_to(tmp_path, proxy, fails):
     (tmp_path / "etc/apt").mkdir(parents=True)
     (tmp_path / "etc/apt/sources.list").write_text("deb http://mirror.invalid/debian trixie main\n")
-    assert ("mirror.invalid" in system.dns_error(Board(str(tmp_path)), proxy)) == fails
+    assert ("mirror.invalid" in examination.dns_error(Board(str(tmp_path)), proxy)) == fails
 
 
 @pytest.mark.parametrize("address", [{}, {"address": "$(reboot)", "dynamic": False}])

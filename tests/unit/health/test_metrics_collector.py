@@ -1,7 +1,7 @@
 """The collector of the rpiomega_* metrics, on files and API responses as a node has them."""
 
-import importlib.util
 import json
+import os
 import re
 import subprocess
 import time
@@ -10,12 +10,17 @@ from types import SimpleNamespace
 
 import pytest
 
+from omega.agent import api
+from omega.agent.board import Board
+from omega.apps.model import naming
 from omega.apps.model.state import UNHEALTHY, AppState, ServiceState
 from omega.apps.run.urls import Answer
 from omega.backup import state as backup_state
-from omega.health.monitoring import backup_alerts, certificates
+from omega.backup import status as backup_status
+from omega.board import security_updates
+from omega.health.monitoring import backup_alerts, certificates, collector
 from omega.health.monitoring.settings import MonitoringSettings
-from omega.system import mounts
+from omega.system import dockerd, mounts, process
 
 ROOT = Path(__file__).resolve().parents[3]
 PINNED = "node.labels.rpiomega.volume.db==here"
@@ -26,23 +31,19 @@ def mount_root(options):
 
 
 @pytest.fixture
-def collector(tmp_path, monkeypatch):
-    """The module, on a machine without sensors, whose files are below `tmp_path`."""
-    spec = importlib.util.spec_from_file_location("collector", ROOT / "_utils/omega/health/monitoring/collector.py")
-    module = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(module)
-    for name in ("SYS", "BACKUP_STATE", "REBOOT_REQUIRED", "APT_STAMPS", "DOCKER_PID_FILE"):
-        setattr(module, name, tmp_path / name)
+def board(tmp_path, monkeypatch):
+    """A board without sensors and without Docker."""
     monkeypatch.setattr(mounts, "MOUNTINFO", str(tmp_path / "mountinfo"))
     monkeypatch.setattr(certificates, "PATTERNS", {})
+    monkeypatch.setattr(dockerd, "is_running", lambda: False)
+    monkeypatch.setattr(collector, "_url_probes", collector.UrlProbes())
     mount_root("rw,errors=remount-ro")
-    module.shutil = SimpleNamespace(which=lambda program: None)
-    return module
+    return Board(str(tmp_path))
 
 
-def metrics(collector, node="a", **settings):
+def metrics(board, node="a", **settings):
     """Return {series without the prefix: value}. Every metric must be in the reference."""
-    text, _ = collector.collect(MonitoringSettings(node, output="", **settings))
+    text, _ = collector.collect(board, MonitoringSettings(node, output="", **settings))
     documented = (ROOT / "docs/reference/metrics.md").read_text()
     assert [name for name in re.findall(r"^\w+", text, re.MULTILINE) if f"`{name}`" not in documented] == []
     samples = (line.split(" ") for line in text.splitlines())
@@ -54,65 +55,66 @@ def write(path, text):
     path.write_text(text)
 
 
-def test_a_missing_sensor_has_no_series(collector):
-    assert metrics(collector) == {"reboot_required": 0, "root_read_only": 0}
+def test_a_missing_sensor_has_no_series(board):
+    assert metrics(board) == {"reboot_required": 0, "root_read_only": 0}
 
 
-def test_failed_security_updates_alert_also_without_prometheus(collector):
-    assert backup_alerts.failing_rules(metrics(collector), 0) == []
-    write(collector.APT_STAMPS / "upgrade-stamp.rpiomega-failed", "")
-    assert backup_alerts.failing_rules(metrics(collector), 0) == ["SecurityUpdatesFailed"]
-    assert metrics(collector)[backup_alerts.RULES["SecurityUpdatesFailed"].episode] > 0
+def test_failed_security_updates_alert_also_without_prometheus(board):
+    assert backup_alerts.failing_rules(metrics(board), 0) == []
+    write(Path(board.path(security_updates.STAMPS)) / "upgrade-stamp.rpiomega-failed", "")
+    assert backup_alerts.failing_rules(metrics(board), 0) == ["SecurityUpdatesFailed"]
+    assert metrics(board)[backup_alerts.RULES["SecurityUpdatesFailed"].episode] > 0
 
 
-def test_the_firmware_reports_current_and_past_conditions(collector):
-    collector.shutil.which = lambda program: program
-    collector.output_of = lambda *command: "throttled=0x50004\n"
-    assert {series for series, value in metrics(collector).items() if value} == {
+def test_the_firmware_reports_current_and_past_conditions(board, monkeypatch):
+    monkeypatch.setattr(board, "has", lambda program: True)
+    monkeypatch.setattr(process, "run", lambda *_, **__: process.Result(0, "throttled=0x50004\n"))
+    assert {series for series, value in metrics(board).items() if value} == {
         'throttled{condition="throttled"}',
         'throttled_since_boot{condition="throttled"}',
         'throttled_since_boot{condition="under_voltage"}',
     }
 
 
-def test_without_vcgencmd_the_kernel_reports_under_voltage(collector):
-    write(collector.SYS / "class/hwmon/hwmon1/name", "rpi_volt\n")
-    write(collector.SYS / "class/hwmon/hwmon1/in0_lcrit_alarm", "1\n")
-    assert metrics(collector)['throttled{condition="under_voltage"}'] == 1
+def test_without_vcgencmd_the_kernel_reports_under_voltage(board):
+    write(Path(board.root) / "sys/class/hwmon/hwmon1/name", "rpi_volt\n")
+    write(Path(board.root) / "sys/class/hwmon/hwmon1/in0_lcrit_alarm", "1\n")
+    assert metrics(board)['throttled{condition="under_voltage"}'] == 1
 
 
-@pytest.mark.parametrize("options", ["ro", "rw,emergency_ro"])
-def test_a_root_that_refuses_writes_is_read_only(collector, options):
+@pytest.mark.parametrize(("options", "flags"), [("ro", os.ST_RDONLY), ("rw,emergency_ro", 0)])
+def test_a_root_that_refuses_writes_is_read_only(board, monkeypatch, options, flags):
+    monkeypatch.setattr(os, "statvfs", lambda path: SimpleNamespace(f_flag=flags))
     mount_root(options)
-    assert metrics(collector)["root_read_only"] == 1
+    assert metrics(board)["root_read_only"] == 1
 
 
-def test_written_bytes_are_those_of_the_whole_card(collector):
-    card, number = collector.SYS / "devices/mmcblk0", Path("/").stat().st_dev
+def test_written_bytes_are_those_of_the_whole_card(board):
+    card, number = Path(board.root) / "sys/devices/mmcblk0", Path("/").stat().st_dev
     write(card / "stat", "1 2 3 4 5 6 1000 8\n")
     write(card / "mmcblk0p2/partition", "2\n")
-    link = collector.SYS / f"dev/block/{collector.os.major(number)}:{collector.os.minor(number)}"
+    link = Path(board.root) / f"sys/dev/block/{os.major(number)}:{os.minor(number)}"
     link.parent.mkdir(parents=True)
     link.symlink_to(card / "mmcblk0p2")
-    assert metrics(collector)["root_written_bytes_total"] == 512_000
+    assert metrics(board)["root_written_bytes_total"] == 512_000
 
 
-def test_an_absent_disk_is_not_a_failure_of_each_node(collector):
+def test_an_absent_disk_is_not_a_failure_of_each_node(board):
     drill = {"ok": False, "disk_unavailable": True}
     targets = {"disk": {"ok": False, "unavailable": True}}
-    backup_state.update(str(collector.BACKUP_STATE), last={"ok": False}, drill=drill, targets=targets)
-    found = metrics(collector, backup_max_age=100, backup_disk="/mnt/absent")
+    backup_state.update(board.path(backup_status.STATE), last={"ok": False}, drill=drill, targets=targets)
+    found = metrics(board, backup_max_age=100, backup_disk="/mnt/absent")
     assert {series for series, value in found.items() if value == 1} == {"backup_disk_failed", "backup_missed_disk"}
 
 
-def test_a_failed_backup_keeps_the_time_of_the_last_success(collector):
+def test_a_failed_backup_keeps_the_time_of_the_last_success(board):
     def backup_metrics():
-        found = metrics(collector, backup_max_age=100)
+        found = metrics(board, backup_max_age=100)
         return {series: value for series, value in found.items() if series.startswith(("backup", "drill"))}
 
     assert backup_metrics() == {"backup_max_age_seconds": 100}
     for ok, ended in ((True, 1000), (False, 2000)):
-        backup_state.record_result(str(collector.BACKUP_STATE), {"ok": ok, "ended": ended, "groups": []})
+        backup_state.record_result(board.path(backup_status.STATE), {"ok": ok, "ended": ended, "groups": []})
     assert backup_metrics() == {
         "backup_max_age_seconds": 100,
         "backup_last_success_timestamp_seconds": 1000,
@@ -120,13 +122,13 @@ def test_a_failed_backup_keeps_the_time_of_the_last_success(collector):
     }
 
 
-def test_the_first_certificate_to_expire_counts(collector, tmp_path):
+def test_the_first_certificate_to_expire_counts(board, tmp_path):
     for days in (9, 2):
         command = f"openssl req -x509 -newkey ed25519 -nodes -subj /CN=x -keyout /dev/null -days {days}"
         pem = subprocess.run(command.split(), capture_output=True, text=True, check=True).stdout
         write(tmp_path / f"{days}.local.yml", json.dumps({"tls": {"certificates": [{"certFile": pem}]}}))
     certificates.PATTERNS.update(local=f"{tmp_path}/*.local.yml", acme=f"{tmp_path}/acme.yml")
-    found = metrics(collector)
+    found = metrics(board)
     assert round((found['certificate_expiry_timestamp_seconds{certificate="local"}'] - time.time()) / 86400) == 2
     assert not any("acme" in series for series in found)
 
@@ -152,27 +154,27 @@ def task(name, node_id):
 
 
 @pytest.fixture
-def manager(collector, tmp_path):
+def manager(board, monkeypatch):
     """manager(responses) returns the metrics of a manager whose third peer is dead. A response may be an error."""
-    write(tmp_path / "consul.json", json.dumps({"acl": {"tokens": {"agent": "token"}}}))
-    collector.DOCKER_PID_FILE.touch()
+    monkeypatch.setattr(dockerd, "is_running", lambda: True)
+    monkeypatch.setattr(collector.inspection, "states", dict)
+    monkeypatch.setattr(collector.oom_kills, "read", list)
     defaults = {
         "/v1/operator/raft/configuration": {"Servers": [{"Address": f"{n}:8300", "Voter": True} for n in "abc"]},
-        "/v1/agent/members": [{"Addr": n, "Status": 4 if n == "c" else 1} for n in "abcd"],
+        "/v1/agent/members": [{"Name": n, "Tags": {}, "Addr": n, "Status": 4 if n == "c" else 1} for n in "abcd"],
         "/nodes": [node("a"), node("b"), node("c", "down", **{"rpiomega.volume.db": "here"})],
         "/services": [service("db", PINNED), service("web")],
         "/tasks": [task("db", "c"), task("web", "a")],
     }
 
     def manager(responses, **settings):
-        def get(address, path, token=""):
+        def get(_board, path, *_):
             response = (defaults | responses)[path.partition("?")[0]]
-            if isinstance(response, OSError):
-                raise response
-            return response
+            return (None, str(response)) if isinstance(response, OSError) else (response, "")
 
-        collector.get = get
-        return metrics(collector, manager=True, consul_config=tmp_path / "consul.json", **settings)
+        monkeypatch.setattr(api, "docker", get)
+        monkeypatch.setattr(api, "consul", get)
+        return metrics(board, manager=True, **settings)
 
     return manager
 
@@ -186,6 +188,13 @@ def test_a_dead_manager_takes_the_margins_and_its_pinned_service(manager):
         'service_desired_tasks{service="web"}': 1,
         'service_running_tasks{service="web"}': 1,
     }
+
+
+def test_an_app_whose_supervisor_was_scaled_to_zero_is_down_as_in_status(manager):
+    app = service("shop_supervisor") | {"ServiceStatus": {"DesiredTasks": 0}}
+    app["Spec"]["Labels"] = {naming.SUPERVISOR_LABEL: "shop", naming.SERVICES_LABEL: "web"}
+    found = manager({"/services": [app]})
+    assert (found['service_running_tasks{service="shop"}'], found['service_desired_tasks{service="shop"}']) == (0, 1)
 
 
 def test_a_failing_source_hides_no_other(manager):
@@ -219,7 +228,7 @@ def test_only_the_leader_requests_the_urls_and_an_app_has_its_own_name(manager, 
 
 
 @pytest.mark.parametrize(("phase", "can_alert"), [("starting", False), ("resuming", True), ("", True)])
-def test_a_slow_new_version_starts_no_alert(collector, monkeypatch, tmp_path, phase, can_alert):
+def test_a_slow_new_version_starts_no_alert(board, monkeypatch, tmp_path, phase, can_alert):
     app = AppState(services={"web": ServiceState(UNHEALTHY)}, phase=phase)
     replica = collector.replicas.ReplicaState(2, "a", "b", leased=True, copy_age=900, failover_age=60)
     pool = SimpleNamespace(problem="", used=0.1, apps={"shop": replica})
@@ -227,7 +236,8 @@ def test_a_slow_new_version_starts_no_alert(collector, monkeypatch, tmp_path, ph
     monkeypatch.setattr(collector.naming, "gate_of", lambda _: tmp_path)
     monkeypatch.setattr(collector.journal, "phase", lambda _: phase)
     monkeypatch.setattr(collector.replicas, "read_status", lambda: pool)
-    collector.DOCKER_PID_FILE.touch()
-    names = {name for name, _, _ in (*collector.apps(None), *collector.replication(SimpleNamespace(node="a")))}
+    names = {
+        name for name, _, _ in (*collector.apps(board, None), *collector.replication(board, SimpleNamespace(node="a")))
+    }
     assert "replication_failover_age_seconds" in names
     assert ("app_failing_services" in names) == ("replication_copy_age_seconds" in names) == can_alert

@@ -12,7 +12,7 @@ from rich.console import Console
 from omega.apps.model.naming import SERVICES_LABEL, label_of
 from omega.backup.status import BackupState
 from omega.cluster.services import service_states
-from omega.health.facts.cluster import ClusterStatus, read_cluster_status
+from omega.health.facts.model import NodeFacts
 from omega.health.monitoring.alerts import MonitoringHealth
 from omega.repository.backup_requests import BackupRequest
 from omega.system import dockerd, routes, schema
@@ -80,8 +80,9 @@ def facts():
 
 
 def evaluate_facts(site, facts, unreachable=None, backups=None):
-    decoded = {name: schema.decode(ClusterStatus, fact, name) for name, fact in facts.items()}
-    cluster = view.compose(site, decoded, unreachable or {}, backups)
+    decoded = {name: schema.decode(NodeFacts, fact, name) for name, fact in facts.items()}
+    decoded = {name: dataclasses.replace(fact, backup=(backups or {}).get(name)) for name, fact in decoded.items()}
+    cluster = view.compose(site, decoded, unreachable or {})
     return cluster, {(finding.node, finding.check): finding for finding in evaluate.evaluate(cluster)}
 
 
@@ -354,8 +355,8 @@ def test_a_node_that_a_rebuild_has_left_out_needs_another(site, facts):
 
 
 def test_what_the_master_has_recorded_and_the_swarm_lacks_needs_an_apply(site, facts):
-    facts["m"]["recorded"] = ["notes"]
-    facts["w"]["recorded"] = ["invented"]
+    facts["m"]["recorded"] = {"notes": {}}
+    facts["w"]["recorded"] = {"invented": {}}
     facts["a"]["apps"] = {"notes": {"services": {"web": {"state": "running"}}}}
     _, findings = evaluate_facts(site, facts)
     assert [(finding.severity, finding.hint) for finding in findings.values()] == [("error", "rpiomega apply")]
@@ -509,11 +510,11 @@ def test_another_site_file_on_the_master_and_an_unprinted_kit_are_reported(site,
     file = tmp_path / "site.sls"
     nodes = {name: {"address": node.address, "roles": node.roles} for name, node in site.nodes.items()}
     file.write_text(json.dumps({"rpiomega": {"cluster": site.cluster, "nodes": nodes}}))
-    decoded = {name: schema.decode(ClusterStatus, fact, name) for name, fact in facts.items()}
+    decoded = {name: schema.decode(NodeFacts, fact, name) for name, fact in facts.items()}
 
     def findings(served):
         answers = {**decoded, "m": dataclasses.replace(decoded["m"], site=served)}
-        monkeypatch.setattr(gather, "_ask", lambda _site, _node, name: {read_cluster_status: answers[name]})
+        monkeypatch.setattr(gather, "_ask", lambda _site, _node, name: answers[name])
         monkeypatch.setattr(gather.Session, "node", lambda *_: None)
         done = CliRunner().invoke(cli.main, ["status", "--site", str(file), "--json", "--log-dir", str(tmp_path)])
         return [finding["check"] for finding in json.loads(done.output)["findings"]]
@@ -766,9 +767,10 @@ def test_a_service_that_was_killed_for_lack_of_memory_is_named_although_it_runs_
 def test_a_stopped_prometheus_and_a_failing_receiver_are_reported_for_the_monitoring_node(site, facts):
     site = Site.model_validate(site.model_dump(include={"cluster", "nodes"}) | {"monitoring": {"node": "b"}})
     cluster, _ = evaluate_facts(site, facts)
-    cluster.monitoring = {"b": MonitoringHealth(stale="no samples")}
+    cluster.facts["b"] = dataclasses.replace(cluster.facts["b"], monitoring=MonitoringHealth(stale="no samples"))
     assert [(item.check, item.severity) for item in evaluate.evaluate(cluster)] == [("monitoring", "error")]
-    cluster.monitoring = {"b": MonitoringHealth(["rpiomega-prometheus"], {"ntfy": "status code 403"})}
+    health = MonitoringHealth(["rpiomega-prometheus"], {"ntfy": "status code 403"})
+    cluster.facts["b"] = dataclasses.replace(cluster.facts["b"], monitoring=health)
     findings = {(finding.node, finding.check): finding for finding in evaluate.evaluate(cluster)}
     assert set(findings) == {("b", "monitoring"), ("b", "alert-delivery")}
     assert "status code 403" in findings["b", "alert-delivery"].message

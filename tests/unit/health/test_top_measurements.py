@@ -7,8 +7,12 @@ import time
 import pytest
 
 from omega.agent.board import Board
-from omega.health.top import activity, contents, disks, model, owners
-from omega.health.top.model import Disk, DiskItem, Owner
+from omega.board import usage
+from omega.health.facts import apps, owners
+from omega.health.facts.owners import Owner
+from omega.health.top import activity, contents, disks, model
+from omega.health.top.model import Disk, DiskItem
+from omega.system import dockerd
 from omega.system.mounts import MountedFileSystem
 
 MB = 2**20
@@ -156,3 +160,14 @@ def test_activity_is_the_difference_between_two_readings(tmp_path, monkeypatch):
     monkeypatch.setattr(os, "cpu_count", lambda: 4)
     found = activity.measure(Board(str(tmp_path)), {ID: NOTES})
     assert found == activity.Activity(50, 10, [model.Consumer(NOTES, cpu=25, memory=4096, io=3)])
+
+
+def test_the_page_counts_the_memory_of_an_app_as_top_does_without_its_supervisor(tmp_path, monkeypatch):
+    labels = {
+        "web": {"rpiomega.app": "notes"},
+        "supervisor": {"rpiomega.supervisor": "notes", dockerd.STACK_NAME: "notes", dockerd.SERVICE_NAME: "notes_x"},
+        "task": {dockerd.STACK_NAME: "shop", dockerd.SERVICE_NAME: "shop_db"},
+    }
+    containers = [{"Id": name, "Names": [f"/{name}"], "Labels": labels[name]} for name in labels]
+    monkeypatch.setattr(usage, "container_memory", lambda _, name: {"web": 16, "supervisor": 7, "task": 30}[name])
+    assert apps.memory_by_deployment(Board(str(tmp_path)), containers) == {"notes": 16, "shop": 30}

@@ -11,7 +11,8 @@ from omega.agent import api, salt_call
 from omega.agent.board import Board
 from omega.agent.shell import Shell
 from omega.cluster.consul.client import Client
-from omega.health.facts.cluster import read_cluster_status
+from omega.health.facts.model import FactsRequest
+from omega.health.facts.node import read_facts
 from omega.system import process, timer
 from omega.system.polling import InProgress, NotYet, TimedOut, until
 from omega.system.timer import MAX_EXTENSION
@@ -154,10 +155,10 @@ def silent_engine(short_folder, monkeypatch):
 
 
 def test_a_silent_engine_on_an_overloaded_node_is_busy(silent_engine, overloaded):
-    status = read_cluster_status(silent_engine)
+    status = read_facts(silent_engine, FactsRequest(["swarm"]))
     assert (status.busy, status.swarm.error) == ("Docker", "")
 
 
 def test_a_silent_engine_on_an_idle_node_is_a_fault(silent_engine):
-    status = read_cluster_status(silent_engine)
+    status = read_facts(silent_engine, FactsRequest(["swarm"]))
     assert not status.busy and status.swarm.error

@@ -21,6 +21,7 @@ from omega.cluster import damage, swarm_objects
 from omega.cluster.services.service_states import wait_for_services
 from omega.cluster.swarm_objects import SwarmObject
 from omega.health.facts import damage as node_damage
+from omega.health.facts.swarm import Engine
 from omega.master.recovery import rebuild as on_node
 from omega.master.recovery.rebuild import RebuildFacts
 from omega.replication import memory
@@ -394,4 +395,4 @@ def test_a_consul_without_peers_is_damaged_only_once_it_has_had_a_cluster(
     if has_marker:
         write(tmp_path, layout.CONSUL_MARKER, "")
     monkeypatch.setattr(local_api, "request", lambda *_: SimpleNamespace(status=200, data=peers))
-    assert bool(node_damage.find(Board(str(tmp_path)), {"Swarm": {}}, "")) is is_damage
+    assert bool(node_damage.of_daemons(Board(str(tmp_path)), Engine({"Swarm": {}}))) is is_damage

@@ -7,7 +7,9 @@ import pytest
 from click.testing import CliRunner
 from fake_node import FakeNode
 
-from omega.health.facts.cluster import ClusterStatus, ConsulMember, SwarmStatus, read_cluster_status
+from omega.health.facts.consul import ConsulMember
+from omega.health.facts.model import NodeFacts
+from omega.health.facts.node import read_facts
 from omega.health.monitoring.alerts import silence_alerts
 from rpiomega.commands import cli
 from rpiomega.errors import NodeError
@@ -93,7 +95,7 @@ def test_all_reachable_nodes_are_powered_off_even_if_one_fails(site_file, tmp_pa
         return boards[name]
 
     monkeypatch.setattr(reach, "connected", connected)
-    FakeNode({read_cluster_status: ClusterStatus(SwarmStatus())}).install(monkeypatch)
+    FakeNode({read_facts: NodeFacts()}).install(monkeypatch)
     done = CliRunner().invoke(cli.main, ["shutdown", "--yes", "--site", str(site_file), "--log-dir", str(tmp_path)])
     assert (done.exit_code, list(done.exception.__cause__.errors), sorted(sent)) == (1, ["b"], sorted(boards))
     assert all(board.asked == [] for name, board in boards.items() if name != "b")
@@ -106,7 +108,7 @@ def test_a_node_with_an_invalid_status_is_powered_off_and_reported_as_off(site_f
     def status(*_):
         raise SshError("invalid_answer", "not JSON", "")
 
-    FakeNode({read_cluster_status: status}).install(monkeypatch)
+    FakeNode({read_facts: status}).install(monkeypatch)
     done = CliRunner().invoke(cli.main, ["shutdown", "--yes", "--site", str(site_file), "--log-dir", str(tmp_path)])
     assert (done.exit_code, sorted(sent)) == (0, sorted("mabw"))
 
@@ -129,6 +131,6 @@ def test_alerts_are_silenced_first_and_a_failure_to_do_so_is_ignored(site_file, 
         sent.append((node.remote.name, given["names"]))
         raise NodeError("read-only file system")
 
-    FakeNode({read_cluster_status: ClusterStatus(SwarmStatus()), silence_alerts: silence}).install(monkeypatch)
+    FakeNode({read_facts: NodeFacts(), silence_alerts: silence}).install(monkeypatch)
     arguments = ["shutdown", "w", "--yes", "--site", str(site_file), "--log-dir", str(site_file.parent)]
     assert (CliRunner().invoke(cli.main, arguments).exit_code, sent) == (0, expected)

@@ -18,7 +18,7 @@ from omega.apps.records.record_store import AppRecord
 from omega.apps.run import control, lease, replicas
 from omega.apps.run.replicas import PoolState, ReplicaState
 from omega.cluster.services.service_list import NodeDetails, ServiceList, list_swarm_services
-from omega.health.facts.cluster import ClusterStatus
+from omega.health.facts.model import NodeFacts
 from rpiomega.apps import lock, records, replication
 from rpiomega.apps.deploy import run as deploy
 from rpiomega.apps.project import app, compose
@@ -144,7 +144,7 @@ def pools(**states):
     ],
 )
 def test_findings(reported, expected):
-    cluster = ClusterView(site(), {node: ClusterStatus(pool=pool) for node, pool in reported.items()}, {})
+    cluster = ClusterView(site(), {node: NodeFacts(pool=pool) for node, pool in reported.items()}, {})
     assert [(found.node, found.check, found.severity) for found in findings.check(cluster)] == expected
 
 

@@ -12,10 +12,11 @@ from test_apply import Cluster, site_text
 from omega.agent import rpc
 from omega.board.formula.installation import InstallFormula
 from omega.board.formula.site_files import SiteFiles
-from omega.health.facts.cluster import ClusterStatus, read_cluster_status
+from omega.health.facts.model import DomainCertificate, NodeFacts
+from omega.health.facts.node import read_facts
 from omega.ingress import lego_release
 from omega.ingress.acme import CertificateRecord
-from omega.ingress.certificate import await_certificate, read_certificate, request_certificate
+from omega.ingress.certificate import await_certificate, request_certificate
 from omega.system import files
 from rpiomega.commands import certificate, cli
 from rpiomega.errors import BadInput, NodeError
@@ -126,7 +127,9 @@ def test_invalid_credentials_are_refused_without_quoting_them(text):
 def test_status_names_the_command_for_a_missing_or_unrenewed_certificate(cluster, monkeypatch, record, severities):
     monkeypatch.setattr("rpiomega.revision.digest", str)
     cluster.edit(ingress={"address": ADDRESS, "domain": "example.org"})
-    cluster.node.answers.update({read_cluster_status: ClusterStatus(), read_certificate: record})
+    cluster.node.answers.update(
+        {read_facts: NodeFacts(certificate=DomainCertificate(record.expires, record.renewal_error))}
+    )
     with cluster.session() as session:
         view = gather(session)
     view.now = 100 * DAY

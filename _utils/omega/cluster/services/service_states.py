@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 import re
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Annotated, Any
 
@@ -14,18 +14,20 @@ from omega.agent.board import Board
 from omega.agent.errors import StepError
 from omega.agent.step import Diff, Step
 from omega.apps.model import naming
-from omega.apps.run import urls
-from omega.system import constraints, dockerd, remote_placement, rfc3339, routes, service_data, swarm_conflicts
+from omega.system import constraints, dockerd, process, remote_placement, rfc3339, routes, service_data, swarm_conflicts
 from omega.system.constraints import constraints_of
 from omega.system.schema import Matches, Name
 from omega.system.service_data import Data
 
 ENDED = "its last task ended with exit code 0"  # `Service.error` of a service that Swarm takes for finished
 MAX_ERROR = 2000  # characters; a worker reports the errors, and must not make the answer of a manager too large
+MAX_HOSTNAME = 253  # for the same reason
 NO_IMAGE = "No such image"
+MAINTENANCE_LABEL = "rpiomega.maintenance"  # of a node, with its own NodeID
 # The placement constraint of a service that waits for a node in maintenance (omega.cluster.swarm.maintenance: here).
-MAINTENANCE_CONSTRAINT = "node.labels.rpiomega.maintenance=="
+MAINTENANCE_CONSTRAINT = f"node.labels.{MAINTENANCE_LABEL}=="
 Url = Annotated[str, Matches(r"https?://[\w./-]+")]
+Probe = Callable[[dict[str, dict[str, Any]]], dict[str, str]]  # `omega.apps.run.urls.probe`, for an ingress
 
 
 @dataclass(frozen=True)
@@ -50,12 +52,13 @@ class Service:
     :param data: the service's node-local data
     :param pins: the data labels in its placement constraints
     :param movable: whether Swarm may schedule it on more than one node
+    :param pinned_node: the hostname of the only node that satisfies its placement constraints
     :param is_global: whether it is a global service
     :param stack: the name of its stack
     :param needs_remote: whether a constraint on the label of remote nodes keeps it off the nodes at home
     :param hosts: its names in Traefik, and `urls` an address for each
     :param public: the names under which it answers the Internet
-    :param silent: "URL: problem" if one of them was requested, and does not work
+    :param is_probed: its `urls` were requested; `silent` is then "URL: problem" if one of them does not work
     :param image: without its digest
     :param updated: the Unix time of the last change of its spec
     :param error_time: the Unix time of `error`
@@ -87,6 +90,13 @@ class Service:
     pulling: dict[str, float] = field(default_factory=dict)
     app_services: list[Name] = field(default_factory=list)
     is_unscheduled: bool = False
+    is_probed: bool = False
+    pinned_node: str = ""
+
+    @property
+    def answers(self) -> bool:
+        """Whether its URLs are known to work."""
+        return self.is_probed and not self.silent
 
 
 @dataclass(frozen=True)
@@ -149,17 +159,17 @@ class RestartService(Step[None]):
     def apply(self) -> None:
         update = ["docker", "service", "update", "--force", "--quiet", "--", self.name]
         hint = f"docker service ps --no-trunc {self.name}"
-        swarm_conflicts.retry(lambda: self.board.shell.must(update, hint, timeout=self.timeout))
+        swarm_conflicts.retry(lambda: process.must(update, hint, timeout=self.timeout))
 
     def verify(self) -> None:
         """Do nothing: `docker service update` has waited for the tasks."""
 
 
-def read(board: Board, nodes: list[dict[str, Any]], ingress: str = "") -> dict[str, Service] | None:
+def read(board: Board, nodes: list[dict[str, Any]], probe: Probe | None = None) -> dict[str, Service] | None:
     """Return the swarm's services by name, None if this manager's engine does not list them.
 
     :param nodes: the response to ``/nodes``
-    :param ingress: also request the routes of the running services from this address
+    :param probe: requests the routes of the running services
     """
     found = api.docker(board, "/services?status=true")[0]
     tasks = api.docker(board, "/tasks")[0]
@@ -167,8 +177,11 @@ def read(board: Board, nodes: list[dict[str, Any]], ingress: str = "") -> dict[s
         return None
     entries = {naming.name_of(entry): entry for entry in found if not naming.is_sealed(entry["Spec"]["Name"])}
     services = {name: service(entry, tasks, nodes) for name, entry in entries.items()}
-    running = {name: entry["Spec"] for name, entry in entries.items() if ingress and services[name].running}
-    return services | {name: replace(services[name], silent=why) for name, why in urls.probe(running, ingress).items()}
+    running = {name: entry["Spec"] for name, entry in entries.items() if services[name].running}
+    problems = probe(running) if probe else {}
+    for name in running.keys() & problems.keys():
+        services[name] = replace(services[name], is_probed=True, silent=problems[name])
+    return services
 
 
 def service(entry: dict[str, Any], tasks: list[dict[str, Any]], nodes: list[dict[str, Any]]) -> Service:
@@ -201,6 +214,7 @@ def service(entry: dict[str, Any], tasks: list[dict[str, Any]], nodes: list[dict
         data=service_data.of_service(spec),
         pins=pins,
         movable=not (pins or is_global or constraints.pinned_by_user(spec, nodes)),
+        pinned_node=_pinned_node(spec, nodes),
         is_global=is_global,
         stack=stack,
         needs_remote=remote_placement.requires_label(spec),
@@ -217,6 +231,13 @@ def missing_from_swarm(deployments: Iterable[str], services: Mapping[str, Servic
     """Return the names of those apps and stacks that have none of these services, sorted."""
     in_swarm = {*services, *(service.stack for service in services.values())}
     return sorted(set(deployments) - in_swarm)
+
+
+def _pinned_node(spec: dict[str, Any], nodes: list[dict[str, Any]]) -> str:
+    rules = constraints_of(spec)
+    eligible = [node for node in nodes if all(constraints.meets(rule, node) for rule in rules)]
+    hostnames = {(node.get("Description") or {}).get("Hostname", "") for node in eligible}
+    return hostnames.pop()[:MAX_HOSTNAME] if len(hostnames) == 1 else ""
 
 
 def _last_error(tasks: list[dict[str, Any]]) -> tuple[str, float]:

@@ -1,1 +1,1 @@
-"""The facts that `status` and `doctor` gather on a node. The workstation evaluates them."""
+"""The facts of a node, in sections. Each command that reports on health reads them here; see `node`."""

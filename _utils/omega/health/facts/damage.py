@@ -1,33 +1,36 @@
-"""Finds the state of the swarm or of Consul that only `rpiomega rebuild` repairs."""
+"""The section ``damage``: the files that Docker, Consul or rpiomega can no longer read."""
 
 from __future__ import annotations
-
-from typing import Any
 
 from omega.agent import api
 from omega.agent.board import Board
 from omega.cluster import damage
-from omega.system import consul_agent, layout, local_api
+from omega.health.facts import consul, stored_files
+from omega.health.facts.model import DamageFacts, FactsRequest
+from omega.health.facts.swarm import Engine
+from omega.system import consul_agent, layout, local_api, process
 
 LOG_LINES = "400"  # a panic is followed by the stacks of all goroutines
 
 
-def find(board: Board, info: dict[str, Any] | None, consul_error: str) -> dict[str, str]:
-    """Return {"Swarm" or "Consul": its message} for each that rejects its own files.
+def read(board: Board, request: FactsRequest, engine: Engine) -> DamageFacts:
+    """Return the section."""
+    return DamageFacts(of_daemons(board, engine), stored_files.find(board))
 
-    :param info: the engine's /info; None if it does not respond
-    :param consul_error: of a request to the agent
-    """
+
+def of_daemons(board: Board, engine: Engine) -> dict[str, str]:
+    """Return `DamageFacts.damage`, which only `rpiomega rebuild` repairs."""
+    info = engine.info
     found = {}
     if info:
         found["Swarm"] = damage.of_swarm((info.get("Swarm") or {}).get("Error") or "")
     elif board.has("docker") and board.has("journalctl"):
         command = ["journalctl", "--boot", "--unit=docker.service", "--output=cat", "--lines", LOG_LINES]
-        last_start = board.shell.run(command).output.rpartition('msg="Starting up"')[2]
+        last_start = process.logged(command).stdout.rpartition('msg="Starting up"')[2]
         found["Swarm"] = damage.of_swarm(last_start)
     if _has_lost_consul_data(board):
         found["Consul"] = "its Raft log is gone"
-    elif info and consul_error:
+    elif info and consul.read_leader(board)[1]:
         found["Consul"] = _of_consul(board, info.get("DockerRootDir", ""))
     return {component: message for component, message in found.items() if message}
 
@@ -50,4 +53,4 @@ def _of_consul(board: Board, data_root: str) -> str:
     if not board.has("docker"):
         return ""
     command = ["docker", "logs", "--since=5m", "--tail", LOG_LINES, consul_agent.CONTAINER]
-    return damage.of_consul(board.shell.run(command).output)
+    return damage.of_consul(process.logged(command).stdout)

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from omega.agent.board import Board
+from omega.system import process
 
 SEARCHED_ENTRIES = 3000  # of each query; the newest
 # The units whose own output is searched. Those that start, update or back up apps are missing: they relay the apps'
@@ -66,7 +67,7 @@ def _entries(board: Board, *matches: str) -> Iterator[dict[str, Any]]:
         return
     fields = "--output-fields=MESSAGE,PRIORITY,_TRANSPORT,UNIT,_SYSTEMD_UNIT,CONTAINER_ID"
     command = ["journalctl", "--quiet", "--output=json", fields, f"--lines={SEARCHED_ENTRIES}", *matches]
-    for line in board.shell.run(command).output.splitlines():
+    for line in process.logged(command).stdout.splitlines():
         with contextlib.suppress(ValueError):  # a warning of journalctl
             entry = json.loads(line)
             # With Docker's log driver `journald`, the apps' logs belong to docker.service.

@@ -13,8 +13,12 @@ import socket
 import struct
 import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
+from omega.agent.board import Board
+
+BARRIER_TIMEOUT = 120.0  # seconds to wait for the slowest node
 PAYLOAD = b"rpiomega doctor"
 TIMEOUT = 4.0  # seconds for one probe
 UDP_ATTEMPTS = 8
@@ -29,6 +33,29 @@ class Endpoint:
     address: str
     protocol: str
     port: int
+
+
+def probe_ports(board: Board, address: str, inbound: list[Endpoint], outbound: list[Endpoint]) -> list[str]:
+    """Probe other nodes while it answers their probes; return the result of `probe` for each of `outbound`.
+
+    All nodes run this at the same time. Before and after its probes, each node sends the event `barrier`, which
+    the workstation acknowledges when all nodes have sent it.
+
+    :param address: this node's address
+    :param inbound: this node's ports that the other nodes probe
+    """
+    with answering(address, inbound), ThreadPoolExecutor(max_workers=64) as pool:
+        _wait_for_other_nodes(board)
+        results = list(pool.map(probe, outbound))
+        _wait_for_other_nodes(board)
+    return results
+
+
+def _wait_for_other_nodes(board: Board) -> None:
+    acknowledged = board.acknowledged
+    acknowledged.clear()
+    board.tell("barrier")
+    board.wait("the other nodes", lambda: (acknowledged.is_set(), ""), BARRIER_TIMEOUT, "run the command again")
 
 
 @contextlib.contextmanager

@@ -1,4 +1,4 @@
-"""Facts about free space, read-only file systems and fsync latency."""
+"""The section ``storage``: free space, read-only file systems, the pool and the backups."""
 
 from __future__ import annotations
 
@@ -6,49 +6,30 @@ import contextlib
 import functools
 import os
 import re
-import statistics
-import tempfile
-import time
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field, replace
-from typing import Optional
+from dataclasses import replace
 
 from omega.agent.board import Board
 from omega.apps.data import kept
-from omega.system import layout, limits, mount_health, mounts
+from omega.apps.run import replicas
+from omega.backup import status as backup_status
+from omega.health.facts.model import FactsRequest, FileSystem, StorageFacts
+from omega.health.facts.swarm import Engine
+from omega.system import dockerd, layout, limits, mount_health, mounts
 from omega.system.errors import Failure
 
 FOLDERS = ("/", "/etc", "/var", layout.DEFAULT_DOCKER_ROOT, layout.DEFAULT_CONTAINERD_ROOT, "/boot", "/boot/firmware")
-BLOCK = b"\0" * 4096
-WRITES = 24
-TIMEOUT = 3.0
+TIMEOUT = 3.0  # seconds for a data disk
 
 
-@dataclass(frozen=True)
-class FileSystem:
-    """
-    A file system's space.
-
-    :param inodes: the free inodes in percent; None for FAT and btrfs, which do not count them
-    :param is_system: the system or Docker is on it; otherwise it has only the owner's data
-    :param kept: as from `omega.apps.data.kept.names_on`
-    """
-
-    free_mb: int
-    total_mb: int
-    inodes: Optional[int]
-    read_only: bool
-    is_system: bool = True
-    kept: list[str] = field(default_factory=list)
-
-
-@dataclass(frozen=True)
-class WriteLatency:
-    """The duration of small synchronous writes, or the `error` that prevented them."""
-
-    median_ms: float = 0.0
-    slowest_ms: float = 0.0
-    error: str = ""
+def read(board: Board, request: FactsRequest, engine: Engine) -> StorageFacts:
+    """Return the section."""
+    docker_root = (engine.info or {}).get("DockerRootDir") or dockerd.data_root(board.read(layout.DOCKER_CONFIG))
+    return StorageFacts(
+        file_systems=file_systems(board, [docker_root]),
+        pool=replicas.read_status() if board.live else None,
+        backup=backup_status.read(board) if request.has_backups else None,
+    )
 
 
 def file_systems(board: Board, folders: Sequence[str] = ()) -> dict[str, FileSystem]:
@@ -103,21 +84,3 @@ def _measure(path: str) -> FileSystem:
         inodes=round(100 * state.f_favail / state.f_files) if state.f_files else None,
         read_only=mounts.is_read_only(path),
     )
-
-
-def write_latency(board: Board) -> WriteLatency:
-    """Write 4 KiB and fsync, at most WRITES times and TIMEOUT seconds.
-
-    /var/tmp is on the card even if /tmp is in memory. The file has no name, so nothing is left behind.
-    """
-    durations: list[float] = []  # seconds
-    try:
-        with tempfile.TemporaryFile(dir=board.path("/var/tmp"), buffering=0) as stream:
-            while len(durations) < WRITES and sum(durations) < TIMEOUT:
-                began = time.monotonic()
-                stream.write(BLOCK)
-                os.fsync(stream.fileno())
-                durations.append(time.monotonic() - began)
-    except OSError as error:
-        return WriteLatency(error=error.strerror or str(error))
-    return WriteLatency(round(statistics.median(durations) * 1000, 1), round(max(durations) * 1000, 1))

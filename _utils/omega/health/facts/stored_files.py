@@ -7,20 +7,15 @@ import glob
 import json
 import os
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
-from typing import Annotated
 
 from omega.agent.board import Board
 from omega.apps.data import store
 from omega.apps.records import history, placement_history, record_store, update_journal
 from omega.apps.run import runtime
+from omega.health.facts.model import JOURNAL, KEPT, LIST, RECORD, STATE, DamagedFile
 from omega.system import files, formats, layout
 from omega.system.errors import Failure
-from omega.system.schema import Matches
 
-# The kinds of files.
-RECORD, LIST, KEPT, JOURNAL, STATE = "record", "list", "kept", "journal", "state"
-SafePath = Annotated[str, Matches("(/[.]?[A-Za-z0-9_][A-Za-z0-9_.-]*)*")]  # in a command that the owner copies
 _JSON_FILES = {
     f"{layout.APP_RELEASES}/*": JOURNAL,
     f"{layout.ORIGINALS}/*.json": JOURNAL,
@@ -33,15 +28,6 @@ _JSON_FILES = {
     layout.UPGRADE_JOURNAL: JOURNAL,
     "/var/lib/rpiomega/evictions/*.json": JOURNAL,
 }
-
-
-@dataclass(frozen=True)
-class DamagedFile:
-    """A file that cannot be read. `copy`: for the RECORD of an app, an intact one of the version that it runs."""
-
-    path: SafePath
-    kind: Annotated[str, Matches(f"{RECORD}|{LIST}|{KEPT}|{JOURNAL}|{STATE}")]
-    copy: SafePath = ""
 
 
 def find(board: Board) -> list[DamagedFile]:

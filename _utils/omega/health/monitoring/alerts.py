@@ -15,7 +15,7 @@ from omega.agent.errors import StepError
 from omega.agent.files import File
 from omega.agent.step import Diff, Step
 from omega.health.monitoring import prometheus, silence
-from omega.system import layout, local_api
+from omega.system import layout, local_api, process
 from omega.system.schema import Name
 
 UNIT, PROMETHEUS_UNIT = "rpiomega-alertmanager", "rpiomega-prometheus"
@@ -98,7 +98,7 @@ def await_samples(board: Board) -> None:
 
 def silence_alerts(board: Board, names: list[str]) -> None:
     """Run `omega.health.monitoring.silence.command` for some nodes."""
-    board.shell.must(["sh", "-c", silence.command(names)], "rpiomega apply")
+    process.must(["sh", "-c", silence.command(names)], "rpiomega apply")
 
 
 def _stale(started: float) -> str:
@@ -179,6 +179,6 @@ def _request(address: str, path: str, body: Any = None) -> local_api.Response:
 
 def _logged_errors(board: Board, since: float) -> dict[str, str]:
     """Return receiver -> its last error since a Unix time. Alertmanager's log has no secrets (salt/alerts)."""
-    log = board.shell.run(["journalctl", f"--unit={UNIT}", f"--since=@{since:.6f}", "--output=cat"]).output
+    log = process.logged(["journalctl", f"--unit={UNIT}", f"--since=@{since:.6f}", "--output=cat"]).stdout
     unescaped = log.replace('\\"', '"').replace("\\n", " ")
     return {first or final: text.strip()[:MAX_ERROR] for first, final, text in LOGGED_ERROR.findall(unescaped)}

@@ -2,16 +2,15 @@
 Collect the rpiomega_* metrics for node_exporter's textfile collector. `rpiomega help metrics` describes them.
 
 `run` is a thread of `omega.health.monitoring.consul_health`, which saves the memory of a second interpreter. Each
-source yields samples as (name, labels, value). A source that fails yields nothing more. Standard library only.
+source yields samples as (name, labels, value), from the readers that `omega.health.facts` uses. It reads no whole
+sections, which cost more. A source that fails yields nothing more. Standard library only.
 """
 
 from __future__ import annotations
 
-import json
+import functools
 import os
 import re
-import shutil
-import subprocess
 import threading
 import time
 from collections import Counter
@@ -19,32 +18,31 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+from omega.agent import api
+from omega.agent.board import Board
 from omega.apps.model import naming
 from omega.apps.model.state import FAILING
 from omega.apps.run import inspection, journal, oom_kills, replicas, urls
-from omega.apps.run.placement import MAINTENANCE_LABEL
+from omega.backup import status as backup_status
 from omega.board import security_updates, throttling
+from omega.cluster.services import service_states
+from omega.health.facts.consul import read_members, read_voters
+from omega.health.facts.power import read_throttling
+from omega.health.facts.swarm import swarm_node
 from omega.health.monitoring import watchdog
 from omega.health.monitoring.certificates import expiries
 from omega.health.monitoring.settings import MonitoringSettings, read_settings
 from omega.repository import backup_state, disk_health
-from omega.system import constraints, consul_agent, dockerd, formats, local_api, mounts, quorum
+from omega.system import dockerd, mounts, quorum
 
 INTERVAL = 15.0  # seconds
 PROBE_INTERVAL = 60.0  # each request may add a line to the log of its app
 TIMEOUT = 10.0
 # Prometheus rejects a scrape with a longer label value, and a worker chooses its own hostname.
 MAX_LABEL_LENGTH = 100
-SYS = Path("/sys")
-BACKUP_STATE = Path("/var/lib/rpiomega/backup/state.json")
-REBOOT_REQUIRED = Path("/run/reboot-required")
-APT_STAMPS = Path(security_updates.STAMPS)
-DOCKER_PID_FILE = Path(dockerd.PID_FILE)
-SERF_ALIVE = 1  # hashicorp/serf, MemberStatus
 SECTOR_BYTES = 512
 
 Sample = tuple[str, dict[str, str], float]  # name without the prefix, labels, value
-DockerObject = dict[str, Any]  # a node, service or spec of the Engine API
 
 
 class UrlProbes:
@@ -54,7 +52,7 @@ class UrlProbes:
         self._probed_at = -PROBE_INTERVAL
         self._problems: dict[str, str] = {}
 
-    def problems(self, specs: dict[str, DockerObject], ingress: str) -> dict[str, str]:
+    def problems(self, specs: dict[str, dict[str, Any]], ingress: str) -> dict[str, str]:
         """Return a recent result of `urls.probe`, which may be that for other services."""
         now = time.monotonic()
         if now - self._probed_at >= PROBE_INTERVAL:
@@ -66,58 +64,43 @@ class UrlProbes:
 _url_probes = UrlProbes()
 
 
-def output_of(*command: str) -> str:
-    """Run a program and return its output. Raise OSError or SubprocessError if it fails."""
-    return subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, check=True).stdout
+def power(board: Board, settings: MonitoringSettings) -> Iterator[Sample]:
+    """Yield the throttling conditions that the board reports."""
+    bits = read_throttling(board)
+    for name, shift in (("throttled", 0), ("throttled_since_boot", throttling.SINCE_BOOT_SHIFT)):
+        for bit, condition in enumerate(throttling.CONDITIONS, shift):
+            if bit in bits:
+                yield name, {"condition": condition}, bits[bit]
 
 
-def get(address: str, path: str, token: str = "") -> Any:
-    """Return the decoded response of Docker or Consul. Raise OSError unless the status is 200."""
-    response = local_api.request(address, "GET", path, TIMEOUT, token=token)
-    if response.status != 200:
-        raise OSError(f"{path}: {response.message}")
-    return response.data
-
-
-def power(settings: MonitoringSettings) -> Iterator[Sample]:
-    """Yield the firmware's throttling conditions, or only the kernel's under-voltage alarm without vcgencmd."""
-    if shutil.which("vcgencmd"):
-        mask = int(output_of("vcgencmd", "get_throttled").partition("=")[2], 16)
-        for bit, condition in enumerate(throttling.CONDITIONS):
-            yield "throttled", {"condition": condition}, mask >> bit & 1
-            yield "throttled_since_boot", {"condition": condition}, mask >> (bit + throttling.SINCE_BOOT_SHIFT) & 1
-        return
-    alarm = throttling.under_voltage_alarm(SYS)
-    if alarm is not None:
-        yield "throttled", {"condition": "under_voltage"}, alarm
-
-
-def system(settings: MonitoringSettings) -> Iterator[Sample]:
+def system(board: Board, settings: MonitoringSettings) -> Iterator[Sample]:
     """Yield whether a reboot is pending, and the state of the root file system."""
-    yield "reboot_required", {}, REBOOT_REQUIRED.exists()
-    yield "root_read_only", {}, bool(mounts.table()["/"].options & {"ro", *mounts.REFUSING})
+    yield "reboot_required", {}, board.exists("/run/reboot-required")
+    yield "root_read_only", {}, mounts.is_read_only("/")
     number = os.stat("/").st_dev
-    device = (SYS / f"dev/block/{os.major(number)}:{os.minor(number)}").resolve()
+    device = Path(board.path(f"/sys/dev/block/{os.major(number)}:{os.minor(number)}")).resolve()
     if device.exists():
         disk = device.parent if (device / "partition").exists() else device
         # Field 7 is the number of sectors written (the kernel's Documentation/block/stat.rst).
         yield "root_written_bytes_total", {}, int((disk / "stat").read_text().split()[6]) * SECTOR_BYTES
 
 
-def updates(settings: MonitoringSettings) -> Iterator[Sample]:
+def updates(board: Board, settings: MonitoringSettings) -> Iterator[Sample]:
     """Yield since when apt's security updates fail, if they do."""
-    if since := security_updates.failing_since(APT_STAMPS):
+    if since := security_updates.failing_since(board.path(security_updates.STAMPS)):
         yield "security_updates_failed_timestamp_seconds", {}, since
 
 
-def backups(settings: MonitoringSettings) -> Iterator[Sample]:
+def backups(board: Board, settings: MonitoringSettings) -> Iterator[Sample]:
     """Yield the limits and the last results of backups and restore drills, from the file of omega.backup.state."""
     if not settings.backup_max_age:
         return
     yield "backup_max_age_seconds", {}, settings.backup_max_age
     if settings.drill_max_age:
         yield "drill_max_age_seconds", {}, settings.drill_max_age
-    state = formats.BACKUP_STATE.loads(BACKUP_STATE.read_text(), str(BACKUP_STATE)) if BACKUP_STATE.exists() else {}
+    state, problem = backup_status.read_state(board)
+    if problem:
+        raise ValueError(problem)
     if state.get("vanished"):
         yield "backup_vanished_snapshots", {}, sum(state["vanished"].values())
     for job, success in (("backup", "success"), ("drill", "proven")):
@@ -131,7 +114,7 @@ def backups(settings: MonitoringSettings) -> Iterator[Sample]:
         yield "drill_failed", {}, backup_state.drill_failed(state)
 
 
-def backup_disk(settings: MonitoringSettings) -> Iterator[Sample]:
+def backup_disk(board: Board, settings: MonitoringSettings) -> Iterator[Sample]:
     """Yield the health of the backup disk, on the node that has it."""
     if not settings.backup_disk:
         return
@@ -141,7 +124,7 @@ def backup_disk(settings: MonitoringSettings) -> Iterator[Sample]:
         yield "backup_disk_free_ratio", {}, round(health.free / health.size, 4)
 
 
-def certificates(settings: MonitoringSettings) -> Iterator[Sample]:
+def certificates(board: Board, settings: MonitoringSettings) -> Iterator[Sample]:
     """Yield the earliest expiry of each kind of certificate that this node has."""
     for kind, expiry in expiries():
         yield "certificate_expiry_timestamp_seconds", {"certificate": kind}, expiry
@@ -153,79 +136,44 @@ def raft(name: str, available: int, voters: int) -> Iterator[Sample]:
     yield "quorum_voters", {"raft": name}, voters
 
 
-def consul(settings: MonitoringSettings) -> Iterator[Sample]:
+def consul(board: Board, settings: MonitoringSettings) -> Iterator[Sample]:
     """Yield Consul's quorum. Both requests work without a leader."""
-    token = json.loads(Path(settings.consul_config).read_text())["acl"]["tokens"]["agent"]
-    servers = get(consul_agent.URL, "/v1/operator/raft/configuration?stale", token)["Servers"]
-    voters = [server["Address"].rpartition(":")[0] for server in servers if server["Voter"]]
-    members = get(consul_agent.URL, "/v1/agent/members", token)
-    alive = {member["Addr"] for member in members if member["Status"] == SERF_ALIVE}
+    voters, raft_error = read_voters(board)
+    members, error = read_members(board)
+    if raft_error or error:
+        raise OSError(raft_error or error)
+    alive = {member.address for member in members.values() if member.state == "alive"}
     yield from raft("consul", len(alive.intersection(voters)), len(voters))
 
 
-def hostname(node: DockerObject) -> str:
-    """Return the hostname of a swarm node, which is its name in the site file."""
-    return (node.get("Description") or {}).get("Hostname", "")
-
-
-def pinned_node(spec: DockerObject, nodes: list[DockerObject]) -> str:
-    """Return the only node that satisfies a service's placement constraints, or ""."""
-    rules = constraints.constraints_of(spec)
-    eligible = {hostname(node) for node in nodes if all(constraints.meets(rule, node) for rule in rules)}
-    return eligible.pop() if len(eligible) == 1 else ""
-
-
-def swarm(settings: MonitoringSettings) -> Iterator[Sample]:
+def swarm(board: Board, settings: MonitoringSettings) -> Iterator[Sample]:
     """Yield the swarm's quorum, its nodes in maintenance, and the tasks of each service; the leader also its URLs."""
-    # A connection to the socket would start a stopped dockerd.
-    if not DOCKER_PID_FILE.exists():
-        return
-    try:
-        nodes = get(dockerd.SOCKET, "/nodes")
-    except OSError as error:
-        if "does not have a leader" in str(error):
-            yield "quorum_margin", {"raft": "swarm"}, -1
-        raise
-    managers = [node for node in nodes if node.get("ManagerStatus")]
-    reachable = [node for node in managers if node["ManagerStatus"].get("Reachability") == "reachable"]
-    # After a new board has taken a manager's address, the old entry stays "reachable".
-    yield from raft("swarm", sum(node["Status"]["State"] != "down" for node in reachable), len(managers))
+    entries, error = api.docker(board, "/nodes", TIMEOUT)
+    if "does not have a leader" in error:
+        yield "quorum_margin", {"raft": "swarm"}, -1
+    if error:
+        raise OSError(error)
+    nodes = [swarm_node(entry) for entry in entries]
+    yield from raft("swarm", sum(node.reachable for node in nodes), sum(node.manager for node in nodes))
     for node in nodes:
-        if (node["Spec"].get("Labels") or {}).get(MAINTENANCE_LABEL) == node["ID"]:
-            yield "maintenance", {"maintenance_node": hostname(node)}, 1
-    leaders = [hostname(node) for node in managers if node["ManagerStatus"].get("Leader")]
-    is_leader = leaders == [settings.node]
-    yield from swarm_services(nodes, settings.ingress if is_leader else "")
+        if node.in_maintenance:
+            yield "maintenance", {"maintenance_node": node.name}, 1
+
+    should_probe = settings.ingress and any(node.leader and node.name == settings.node for node in nodes)
+    probe = functools.partial(_url_probes.problems, ingress=settings.ingress) if should_probe else None
+    services = service_states.read(board, entries, probe)
+    if services is None:
+        raise OSError("the engine does not list its services")
+    for name, service in services.items():
+        labels = {"service": name, "pinned_node": service.pinned_node}
+        yield "service_running_tasks", labels, service.running
+        yield "service_desired_tasks", labels, service.desired
+        if service.is_probed:
+            yield "service_answers", labels, service.answers
 
 
-def swarm_services(nodes: list[DockerObject], ingress: str) -> Iterator[Sample]:
-    """Yield the tasks of each service, and whether its URLs answer at the address `ingress`, unless that is ""."""
-    services = get(dockerd.SOCKET, "/services?status=true")
-    all_tasks = get(dockerd.SOCKET, "/tasks")
-    running_specs = {}
-    labels_of = {}
-    for service in services:
-        name = naming.name_of(service)
-        if naming.is_sealed(name):
-            continue
-        tasks = dockerd.tasks_of(service, all_tasks)
-        running_tasks = dockerd.running_tasks(tasks, nodes)
-        labels_of[name] = {"service": name, "pinned_node": pinned_node(service["Spec"], nodes)}
-        yield "service_running_tasks", labels_of[name], len(running_tasks)
-        yield "service_desired_tasks", labels_of[name], dockerd.desired_tasks(service, tasks)
-        if running_tasks:
-            running_specs[name] = service["Spec"]
-    if not ingress:
-        return
-    for name, problem in _url_probes.problems(running_specs, ingress).items():
-        if name in running_specs:
-            yield "service_answers", labels_of[name], not problem
-
-
-def apps(settings: MonitoringSettings) -> Iterator[Sample]:
+def apps(board: Board, settings: MonitoringSettings) -> Iterator[Sample]:
     """Yield whether each app of this node runs undisturbed; once its supervisor has started it, its failures."""
-    if not DOCKER_PID_FILE.exists():
-        return
     for name, app in inspection.states().items():
         yield "app_should_answer", {"app": name}, app.should_answer
         if app.fault:
@@ -236,15 +184,13 @@ def apps(settings: MonitoringSettings) -> Iterator[Sample]:
             yield "app_failing_services", {"app": name}, len(failing)
 
 
-def memory(settings: MonitoringSettings) -> Iterator[Sample]:
+def memory(board: Board, settings: MonitoringSettings) -> Iterator[Sample]:
     """Yield how many processes of each app or service the kernel has killed lately; without a name, all others."""
-    if not DOCKER_PID_FILE.exists():
-        return
     for name, count in Counter(kill.deployment for kill in oom_kills.read()).items():
         yield "app_oom_kills", {"app": name}, count
 
 
-def replication(settings: MonitoringSettings) -> Iterator[Sample]:
+def replication(board: Board, settings: MonitoringSettings) -> Iterator[Sample]:
     """Yield the state of this node's pool, and of the replicated apps whose primary it is."""
     if not (pool := replicas.read_status()):
         return
@@ -272,16 +218,18 @@ def series(name: str, labels: dict[str, str]) -> str:
     return f"rpiomega_{name}{{" + ",".join(f'{key}="{value}"' for key, value in pairs if value) + "}"
 
 
-def collect(settings: MonitoringSettings) -> tuple[str, dict[str, str]]:
+def collect(board: Board, settings: MonitoringSettings) -> tuple[str, dict[str, str]]:
     """Return the content of the text file, and {source: error message} of the sources that failed."""
-    sources = [power, system, updates, backups, backup_disk, certificates, apps, memory]
+    sources = [power, system, updates, backups, backup_disk, certificates]
     if settings.manager:
-        sources += [consul, swarm, replication]
+        sources += [consul, replication]
+    if dockerd.is_running():
+        sources += [apps, memory, swarm] if settings.manager else [apps, memory]
     values = {}
     errors = {}
     for source in sources:
         try:
-            for name, labels, value in source(settings):
+            for name, labels, value in source(board, settings):
                 values[series(name, labels)] = float(value)
         except Exception as error:  # noqa: BLE001 - no source may end the thread, or hide the other sources
             errors[source.__name__] = f"{type(error).__name__}: {error}"
@@ -295,7 +243,7 @@ def run(settings_file: Path) -> None:
     last_errors: dict[str, str] = {}
     threading.Thread(target=watchdog.run, args=(settings,), daemon=True).start()
     while True:
-        text, errors = collect(settings)
+        text, errors = collect(Board(), settings)
         try:
             temporary = output.with_suffix(".tmp")
             temporary.write_text(text)

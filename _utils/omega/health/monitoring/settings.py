@@ -35,7 +35,6 @@ class MonitoringSettings:
     output: str  # the file that node_exporter reads
     manager: bool = False
     ingress: str = ""  # its address
-    consul_config: str = ""  # the path of the agent's consul.json
     backup_max_age: int = 0  # seconds; 0 without backups
     drill_max_age: int = 0  # seconds; 0 without drills
     backup_disk: str = ""  # its path, on the node that has it

@@ -18,8 +18,9 @@ from dataclasses import dataclass
 from omega.agent.board import Board
 from omega.agent.errors import StepError
 from omega.board import usage
-from omega.health.top import owners
-from omega.health.top.model import CONTAINER, SYSTEM, Consumer, Owner
+from omega.health.facts import owners
+from omega.health.facts.owners import CONTAINER, SYSTEM, Owner
+from omega.health.top.model import Consumer
 from omega.system import job, mount_health
 
 INTERVAL = 2.0  # seconds between the two readings

@@ -10,9 +10,10 @@ from omega.agent.board import Board
 from omega.apps.model import naming
 from omega.apps.model.version import AppVersion
 from omega.apps.run import runtime
-from omega.health.top import model, owners
-from omega.health.top.model import DiskItem, Owner
-from omega.health.top.owners import Container
+from omega.health.facts import owners
+from omega.health.facts.owners import Container, Owner
+from omega.health.top import model
+from omega.health.top.model import DiskItem
 from omega.system import layout, mounts
 from omega.system.service_data import bound_folder, is_system_path, within
 
@@ -55,7 +56,7 @@ def of_data_folder(board: Board) -> list[DiskItem]:
     for path in board.glob(f"{layout.APP_DATA}/*"):
         name = os.path.basename(path).partition(".")[0]
         if path == naming.kept_of(name):
-            items.append(DiskItem(model.KEPT, Owner(model.APP, owners.as_name(name)), path))
+            items.append(DiskItem(model.KEPT, Owner(owners.APP, owners.as_name(name)), path))
         elif path == naming.folder_of(name) and name not in installed:
             items.append(DiskItem(model.ORPHANED, path=path))
     return items
@@ -84,10 +85,10 @@ def of_deployments(
 def _uses_of_apps(versions: Sequence[AppVersion]) -> Iterator[tuple[str, Owner, bool]]:
     """Yield (path, owner, whether it writes there). The versions are known even while Docker is down."""
     for version in versions:
-        yield naming.folder_of(version.name), Owner(model.APP, version.name), True
+        yield naming.folder_of(version.name), Owner(owners.APP, version.name), True
         for service in version.services:
             for path, use in version.mounted_by(service).items():
-                yield path, Owner(model.APP, version.name, owners.as_name(service)), use != "read-only"
+                yield path, Owner(owners.APP, version.name, owners.as_name(service)), use != "read-only"
 
 
 def _uses_of_containers(containers: Sequence[Container], folders: dict[str, str]) -> Iterator[tuple[str, Owner, bool]]:
@@ -96,7 +97,7 @@ def _uses_of_containers(containers: Sequence[Container], folders: dict[str, str]
         for mount in container.get("Mounts") or []:
             if mount["Type"] == "volume" and mount["Name"] in folders:
                 yield folders[mount["Name"]], owner, mount["RW"]
-            elif mount["Type"] == "bind" and owner.kind != model.CLUSTER and not is_system_path(mount["Source"]):
+            elif mount["Type"] == "bind" and owner.kind != owners.CLUSTER and not is_system_path(mount["Source"]):
                 yield mount["Source"], owner, mount["RW"]
 
 

@@ -6,11 +6,9 @@ from dataclasses import dataclass, field
 from typing import Annotated, Optional
 
 from omega.board.usage import Usage
-from omega.health.facts.system import PowerFacts
-from omega.system.schema import Matches, Name
-
-# The kinds of owners. CONTAINER: one that rpiomega has not started. SYSTEM: any other program.
-APP, STACK, CONTAINER, CLUSTER, SYSTEM = "app", "stack", "container", "cluster", "system"
+from omega.health.facts.owners import Owner
+from omega.health.facts.power import PowerFacts
+from omega.system.schema import Matches
 
 # The kinds of disk items.
 DATA = "data"
@@ -35,20 +33,6 @@ ITEM_KINDS = (
     *(DATA, LOGS, LAYERS, SHARED, KEPT, ORPHANED, IMAGES, UNUSED_IMAGES, UNUSED_VOLUMES, BUILD_CACHE),
     *(JOURNAL, PACKAGES, BACKUPS, POOL, REGISTRY, STATE, SWAP, HOME),
 )
-
-
-@dataclass(frozen=True)
-class Owner:
-    """
-    Who uses a resource.
-
-    :param name: of an app, a stack, a Compose project, a container or a systemd unit
-    :param service: of the app, stack or project; "" if the resource belongs to the whole
-    """
-
-    kind: Annotated[str, Matches("app|stack|container|cluster|system")] = SYSTEM
-    name: Name = ""
-    service: Name = ""
 
 
 @dataclass(frozen=True)

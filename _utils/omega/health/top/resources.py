@@ -13,10 +13,11 @@ from omega.agent.board import Board
 from omega.apps.images import unused
 from omega.apps.run import runtime
 from omega.board import usage
-from omega.health.facts import system
-from omega.health.top import activity, contents, disks, owners
-from omega.health.top.model import APP, Consumer, Disk, DiskItem, NodeResources, Owner
-from omega.health.top.owners import Container
+from omega.health.facts import owners
+from omega.health.facts.owners import APP, Container, Owner
+from omega.health.facts.power import read_power
+from omega.health.top import activity, contents, disks
+from omega.health.top.model import Consumer, Disk, DiskItem, NodeResources
 from omega.system import containerd, dockerd, layout, mount_health, mounts
 
 LIST_TIMEOUT = 10.0  # seconds to list the containers, the volumes or the data folder
@@ -36,7 +37,7 @@ def read_resources(board: Board, name: str, seconds: float) -> NodeResources:
     # Counting files is work, so it must not begin before the activity is measured.
     current = activity.measure(board, {item["Id"]: owners.of_container(item) for item in containers})
     totals = usage.read(board)
-    power = system.power(board)
+    power = read_power(board)
     measured, disk_usage = _measure_disks(board, containers, name, seconds)
     consumers = [*current.consumers, activity.kernel(board, current, totals), *_images(containers, disk_usage, current)]
     docker_error = ""

@@ -7,9 +7,11 @@ import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from omega.agent.shell import parse_values
 from omega.health.facts import journal
-from omega.health.facts.bug_report import read_board_report, shown_address
+from omega.health.facts.model import FactsRequest
+from omega.health.facts.node import read_facts
+from omega.health.facts.report import shown_address
+from omega.system.process import parse_values
 from rpiomega.errors import NodeError
 from rpiomega.health.bug_report import phrases
 from rpiomega.output.report import count
@@ -32,7 +34,7 @@ echo "network=$(hostname -I 2>/dev/null)"
 
 @dataclass
 class NodeReport:
-    """What a node has told about itself; see `BoardReport`. `has_agent`: it could run the agent."""
+    """What a node has told about itself; see `ReportFacts`. `has_agent`: it could run the agent."""
 
     facts: dict[str, str] = field(default_factory=dict)
     errors: list[str] = field(default_factory=list)
@@ -50,14 +52,14 @@ def gather(session: Session, names: Sequence[str]) -> dict[str, NodeReport]:
         report.facts["reached at"] = shown_address(remote.connect(session.wait))
         node = Node(remote, row.event)
         try:
-            answer = node.query(read_board_report)
+            answer = node.query(read_facts, FactsRequest(["report"]))
         except NodeError:
             report.facts |= _describe_without_agent(remote)
             raise
-        report.facts |= dict(list(answer.facts.items())[:MAX_ITEMS])
-        for label, problem in list(answer.problems.items())[:MAX_ITEMS]:
+        report.facts |= dict(list(answer.safe_lines.items())[:MAX_ITEMS])
+        for label, problem in list(answer.unreadable.items())[:MAX_ITEMS]:
             report.facts[label] = f"error: {phrases.known(problem)}"
-        report.errors = _journal_lines(answer.errors)
+        report.errors = _journal_lines(answer.journal_errors)
         report.has_agent = True
 
     for name, error in session.run(names, ask, quiet=True, all_at_once=True).errors.items():

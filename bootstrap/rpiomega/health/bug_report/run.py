@@ -14,8 +14,8 @@ from pathlib import Path
 
 import psutil
 
-from omega.health.facts.bug_report import shown_address
-from omega.health.facts.doctor import BoardFacts
+from omega.health.facts.model import NodeFacts
+from omega.health.facts.report import shown_address
 from omega.system import files, input_limits, process
 from rpiomega import paths, revision, version
 from rpiomega.errors import BadInput, Stopped
@@ -166,7 +166,7 @@ def _program_version(*command: str) -> str:
     return "not installed" if result.returncode else process.last_line(result.stdout + result.stderr)
 
 
-def _measurements(facts: BoardFacts) -> dict[str, str]:
+def _measurements(facts: NodeFacts) -> dict[str, str]:
     """Return the doctor's measurements. They matter also when they are within its limits."""
     latency = facts.latency
     disks = [

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterator
 from typing import Any
 
-from omega.health.facts.bug_report import shown_address
+from omega.health.facts.report import shown_address
 from rpiomega.site import document
 from rpiomega.site.errors import Problem
 from rpiomega.site.load import site_spec

@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 
 from omega.apps.model.state import AppState
 from omega.apps.run import replicas
 from omega.backup.status import BackupState
 from omega.cluster.services.service_states import Service
+from omega.health.facts.model import Deployment
 from omega.system import routes
 from omega.system.service_data import ANONYMOUS
 from rpiomega.health.status import new_data, replication
-from rpiomega.health.status.service_state import State, state_of, state_of_containers
+from rpiomega.health.status.app_state import State, node_of, services_of, state_of
 from rpiomega.health.status.view import ClusterView
 from rpiomega.output import report
 
@@ -35,6 +36,7 @@ class Tile:
     """An app or stack.
 
     :param details: label -> text, for what is known of it
+    :param answers: all its URLs were requested, and work
     :param ports: its published ports, as ADDRESS:PORT
     :param survives: whether it keeps running, or returns by itself, if any one node fails now
     :param address: the app's own, if it has one
@@ -47,6 +49,7 @@ class Tile:
     details: dict[str, str]
     has_update: bool
     urls: list[str] = field(default_factory=list)
+    answers: bool = False
     ports: list[str] = field(default_factory=list)
     survives: bool = False
     address: str = ""
@@ -61,60 +64,43 @@ class Tile:
     @property
     def is_up(self) -> bool:
         """Return whether its URLs should answer. They may while one of its services is failing."""
-        return self.state in (State.RUNNING, State.DEGRADED, State.FAILING)
+        return self.answers or self.state in (State.RUNNING, State.DEGRADED, State.FAILING)
 
 
 def tiles(cluster: ClusterView) -> list[Tile]:
     """Return the tiles by name."""
-    parts: dict[str, dict[str, Service]] = {}
-    for name, service in cluster.services.items():
-        if service.stack != routes.INGRESS_STACK:
-            parts.setdefault(service.stack or name, {})[name] = service
-    result = [_tile(cluster, name, parts[name]) for name in sorted(parts)]
-    if not cluster.reporting_manager:  # without a quorum apps keep running, and their nodes still report them
-        apps = {name: (node, app) for node, facts in cluster.facts.items() for name, app in facts.apps.items()}
-        for name, (node, app) in sorted(apps.items()):
-            details = _details(cluster, name, [node], app.release, app.deployed, [])
-            result.append(Tile(name, state_of_containers(app), details, app.is_outdated))
-        # The node of such an app may have been the swarm's leader too.
-        result += [
-            Tile(name, State.DOWN, {}, False) for name in replication.without_primary(cluster) if name not in apps
-        ]
-    return [_with_failover(cluster, tile) for tile in sorted(result, key=lambda tile: tile.name)]
+    names = {service.stack or name for name, service in cluster.services.items()} - {routes.INGRESS_STACK}
+    if not cluster.reporting_manager:
+        names = {name for facts in cluster.facts.values() for name in facts.apps}
+        names.update(cluster.last_known, cluster.master.recorded, replication.without_primary(cluster))
+    return [_tile(cluster, name) for name in sorted(names)]
 
 
-def _with_failover(cluster: ClusterView, tile: Tile) -> Tile:
-    if finding := replication.last_failover(cluster, tile.name):
-        tile = replace(tile, last_failover=f"{finding.message}; {finding.hint}")
-    forecast = replication.forecast(cluster, tile.name)
-    if forecast and tile.state in (State.DOWN, State.STARTING, State.NOT_ANSWERING):
-        return replace(tile, state=State.FAILING_OVER, forecast=forecast)
-    return tile
-
-
-def _tile(cluster: ClusterView, name: str, parts: dict[str, Service]) -> Tile:
-    nodes = _node_names(cluster, parts)
-    main = max(parts.values(), key=lambda part: (bool(part.urls), bool(part.ports)))
-    app = cluster.app_on(nodes[0], name) if main.app_services and nodes else AppState()
-    if main.app_services:
-        release = app.release
-        deployed = app.deployed
-    else:
-        release = main.image.rpartition("/")[2].replace(":", " ")
-        deployed = max(part.updated for part in parts.values())
-    states = [state_of(cluster, key, part, app) for key, part in parts.items()]
-    state = min(states, key=list(State).index)
-    data = [data.source for part in parts.values() for data in part.data if data.kind != ANONYMOUS]
+def _tile(cluster: ClusterView, name: str) -> Tile:
+    parts = services_of(cluster, name)
+    app_node = node_of(cluster, name)
+    app = cluster.app_on(app_node, name)
+    nodes = [app_node] if app_node else _node_names(cluster, parts)
+    state = state_of(cluster, name)
+    failover = replication.last_failover(cluster, name)
+    routed = [part for part in parts.values() if part.urls]
     return Tile(
         name,
         state,
-        _details(cluster, name, nodes, release, deployed, data),
+        _details(cluster, name, nodes, parts, app),
         app.is_outdated,
-        urls=[url for part in parts.values() for url in part.urls],
+        urls=[url for part in routed for url in part.urls] or cluster.last_known.get(name, []),
+        answers=bool(routed) and all(part.answers for part in routed),
         ports=_published_ports(cluster, nodes[0], parts, app) if nodes else [],
-        survives=state is State.RUNNING and all(_survives(cluster, key, part) for key, part in parts.items()),
+        survives=state is State.RUNNING and _all_survive(cluster, parts),
         address=app.address,
+        forecast=replication.forecast(cluster, name) if state is State.FAILING_OVER else "",
+        last_failover=f"{failover.message}; {failover.hint}" if failover else "",
     )
+
+
+def _all_survive(cluster: ClusterView, parts: dict[str, Service]) -> bool:
+    return bool(parts) and all(_survives(cluster, key, part) for key, part in parts.items())
 
 
 def _survives(cluster: ClusterView, name: str, service: Service) -> bool:
@@ -154,13 +140,15 @@ def _published_ports(cluster: ClusterView, node_name: str, parts: dict[str, Serv
 
 
 def _details(
-    cluster: ClusterView, name: str, nodes: list[str], release: str, deployed: float, data: list[str]
+    cluster: ClusterView, name: str, nodes: list[str], parts: dict[str, Service], app: AppState
 ) -> dict[str, str]:
+    version = _version(cluster, name, parts, app)
+    data = [data.source for part in parts.values() for data in part.data if data.kind != ANONYMOUS]
     memory = sum(cluster.facts[node].memory.get(name, 0) for node in nodes if node in cluster.facts)
     details = {
         "Node" if len(nodes) < 2 else "Nodes": ", ".join(nodes),
-        "Version": release,
-        "Deployed": f"{report.age(cluster.now - deployed)} ago" if deployed else "",
+        "Version": version.release,
+        "Deployed": f"{report.age(cluster.now - version.deployed)} ago" if version.deployed else "",
         "Memory": report.size(memory) if memory > 0 else "",
         "Backup": _backup(cluster, name, nodes, data) if data else "",
         "Copy": _copy(cluster, name),
@@ -168,8 +156,22 @@ def _details(
     return {label: text for label, text in details.items() if text}
 
 
+def _version(cluster: ClusterView, name: str, parts: dict[str, Service], app: AppState) -> Deployment:
+    """Return what an app's node reports, or else what the master has recorded."""
+    if app.release:
+        return Deployment(app.release, app.deployed)
+    recorded = cluster.master.recorded.get(name, Deployment())
+    main = max(parts.values(), key=lambda part: (bool(part.urls), bool(part.ports)), default=None)
+    if not main or main.app_services:
+        return recorded
+    # A restart also changes a service, so its own time counts only if there is no record.
+    has_no_record = cluster.site.master.name in cluster.facts and name not in cluster.master.recorded
+    deployed = max(part.updated for part in parts.values()) if has_no_record else recorded.deployed
+    return Deployment(main.image.rpartition("/")[2].replace(":", " "), deployed)
+
+
 def _backup(cluster: ClusterView, name: str, nodes: list[str], data: list[str]) -> str:
-    """Return the age of the oldest backup that the data needs; "" if a node that is offline may have it."""
+    """Return the age of the oldest backup that the data needs. Only its node knows that."""
     if not cluster.site.backup.enabled:
         return "not set up"
     ages: dict[str, float] = {}
@@ -189,7 +191,7 @@ def _backup(cluster: ClusterView, name: str, nodes: list[str], data: list[str]) 
                 ages[source] = min(ages.get(source, math.inf), backup.now - saved[source])
     if ages.keys() == {*data}:
         return f"{report.age(max(ages.values()))} ago"
-    return "" if cluster.unreachable else "none yet"
+    return "unknown" if cluster.unreachable else "none yet"
 
 
 def _in_last_backup(backup: BackupState, data: list[str], is_on_node: bool) -> set[str]:

@@ -1,7 +1,7 @@
 """How the cluster's page gets the facts of the nodes, without SSH, Salt or a quorum. salt/dashboard has the units.
 
 For each connection of a manager, systemd runs this module on the node as root. It reads nothing from the connection,
-runs the calls of `rpiomega status`, and writes their results as JSON. They contain no secret.
+and writes the facts of `rpiomega status` as JSON. They contain no secret.
 """
 
 from __future__ import annotations
@@ -12,19 +12,20 @@ import socket
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any
+from dataclasses import asdict, dataclass, field, replace
+from typing import Optional
 
 from omega.agent.board import Board
-from omega.agent.call import Call
-from omega.health.facts.cluster import read_cluster_status
+from omega.health.facts.model import NodeFacts
+from omega.health.facts.node import read_facts
 from omega.health.monitoring.history import History, read_metric_history
 from omega.system import schema
 from omega.system.errors import Failure
 from rpiomega.errors import NodeError, Refused
-from rpiomega.health.dashboard.gauges import READ_HISTORY
+from rpiomega.health.dashboard.gauges import HISTORY_QUERY
 from rpiomega.health.dashboard.snapshot import DashboardSnapshot
 from rpiomega.health.site_outline import SiteOutline, read_outline
-from rpiomega.health.status import query
+from rpiomega.health.status import view
 
 PORT = 5494  # dashboard.facts_port in salt/rpiomega/defaults.yaml
 CONNECT_TIMEOUT = 3.0  # seconds
@@ -32,62 +33,70 @@ TIMEOUT = 60.0  # seconds; after the leader's death, a manager answers when ther
 MAX_BYTES = 2 << 20
 
 
+@dataclass(frozen=True)
+class Problem:
+    """A node's error."""
+
+    message: str
+    hint: str
+
+    def as_error(self) -> NodeError:
+        """Return it as an exception."""
+        return NodeError(self.message, self.hint)
+
+
+@dataclass(frozen=True)
+class Answer:
+    """What a node sends: its `facts`, or else an `error`. The monitoring node adds the history, or its error."""
+
+    facts: NodeFacts
+    history: History = field(default_factory=History)
+    error: Optional[Problem] = None
+    history_error: Optional[Problem] = None
+
+
 def take(site: SiteOutline) -> DashboardSnapshot:
     """Query all nodes at once."""
     with ThreadPoolExecutor(len(site.nodes)) as pool:
-        answers = {name: pool.submit(_ask, site, name) for name in site.nodes}
-    errors = {name: error for name, answer in answers.items() if isinstance(error := answer.exception(), NodeError)}
-    results = {name: answer.result() for name, answer in answers.items() if name not in errors}
-    history = results.get(site.history_node, {}).get(read_metric_history) or errors.get(site.history_node) or History()
-    cluster = query.compose(site, results, errors)
-    return (
-        DashboardSnapshot(cluster, history)
-        if isinstance(history, History)
-        else DashboardSnapshot(cluster, history_error=history)
-    )
+        futures = {name: pool.submit(_ask, site, name) for name in site.nodes}
+    errors = {name: error for name, future in futures.items() if isinstance(error := future.exception(), NodeError)}
+    answers = {name: future.result() for name, future in futures.items() if name not in errors}
+    cluster = view.compose(site, {name: answer.facts for name, answer in answers.items()}, errors)
+    if source := answers.get(site.history_node):
+        problem = source.history_error.as_error() if source.history_error else None
+        return DashboardSnapshot(cluster, source.history, problem)
+    return DashboardSnapshot(cluster, history_error=errors.get(site.history_node))
 
 
-def answer(site: SiteOutline, name: str) -> dict[str, dict[str, Any]]:
-    """Run this node's calls; return function name -> ``{"result": ...}`` or ``{"error": [message, hint]}``."""
-
-    def run(call: Call[Any]) -> dict[str, Any]:
+def answer(site: SiteOutline, name: str) -> Answer:
+    """Return the answer of this node, which has this name."""
+    with ThreadPoolExecutor(1) as pool:
+        history = pool.submit(read_metric_history, *HISTORY_QUERY) if name == site.history_node else None
         try:
-            result = call.on(Board()).result()
+            facts = replace(read_facts(Board(), view.request(site, name)), site="")  # the master's site file
         except Failure as error:
-            return {"error": [error.message, error.hint]}
-        return {"result": {key: value for key, value in result.items() if key != "site"}}  # the master's site file
-
-    calls = _calls(site, name)
-    with ThreadPoolExecutor(len(calls)) as pool:
-        return dict(zip([call.step_name for call in calls], pool.map(run, calls)))
-
-
-def _calls(site: SiteOutline, name: str) -> list[Call[Any]]:
-    calls = query.calls(site, name)
-    if name == site.history_node:
-        calls.append(READ_HISTORY)
-    return calls
-
-
-def _ask(site: SiteOutline, name: str) -> query.Results:
-    """Return the validated results of a node. Its history may be a NodeError; any other error is raised."""
-    data = _receive(name, site.nodes[name].address)
-    results = query.Results()
+            return Answer(NodeFacts(), error=Problem(error.message, error.hint))
     try:
-        outcomes = schema.decode(dict[str, dict[str, Any]], json.loads(data), "answer")
-        for call in _calls(site, name):
-            outcome = outcomes[call.step_name]
-            if "result" in outcome:
-                results[call.function] = schema.decode(call.result_type(), outcome["result"], call.step_name)
-                continue
-            results[call.function] = error = NodeError(*schema.decode(list[str], outcome["error"], "error")[:2])
-            if call is not READ_HISTORY:
-                raise error
-    except (ValueError, KeyError, TypeError, RecursionError) as problem:
+        return Answer(facts, history.result() if history else History())
+    except Failure as error:
+        return Answer(facts, history_error=Problem(error.message, error.hint))
+
+
+def _ask(site: SiteOutline, name: str) -> Answer:
+    """Return the validated answer of a node. Raise NodeError unless it has the node's facts."""
+    data = _receive(name, site.nodes[name].address)
+    try:
+        result: Answer = schema.decode(Answer, json.loads(data), "answer")
+    except json.JSONDecodeError:
+        hint = f"if it is not shutting down: rpiomega apply {name}"
+        raise Refused("refused", "the node has closed the connection without a complete answer", hint) from None
+    except (ValueError, RecursionError) as problem:
         cause = f"the node sent an invalid answer: {problem!r:.200}"
         raise Refused("invalid_answer", cause, f"rpiomega apply, then rpiomega status {name}") from None
-    query.refuse_busy(name, results[read_cluster_status])
-    return results
+    if result.error:
+        raise result.error.as_error()
+    view.refuse_busy(name, result.facts)
+    return result
 
 
 def _receive(name: str, address: str) -> bytes:
@@ -107,9 +116,13 @@ def _receive(name: str, address: str) -> bytes:
                 if not (chunk := connection.recv(1 << 16)):
                     break
                 data += chunk
+        except ConnectionResetError:
+            return b""
         except OSError:
             hint = f"rpiomega doctor {name}"
             raise Refused("busy", f"the node is up, but has not answered in {TIMEOUT:.0f} s", hint) from None
+    if len(data) > MAX_BYTES:
+        raise Refused("invalid_answer", "the node's answer is too large", f"rpiomega status {name}")
     return data
 
 
@@ -118,7 +131,7 @@ def main(name: str) -> None:
     site = read_outline()
     # The firewall has the same rule, but may be switched off. systemd.socket(5) sets the variable.
     if os.environ["REMOTE_ADDR"] in [node.address for node in site.managers]:
-        json.dump(answer(site, name), sys.stdout)
+        json.dump(asdict(answer(site, name)), sys.stdout)
 
 
 if __name__ == "__main__":

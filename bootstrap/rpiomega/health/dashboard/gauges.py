@@ -5,9 +5,7 @@ from __future__ import annotations
 import itertools
 from dataclasses import dataclass
 
-from omega.agent.call import Call
-from omega.health.facts.cluster import ClusterStatus
-from omega.health.monitoring.history import read_metric_history
+from omega.health.facts.model import NodeFacts
 from omega.system import limits
 from rpiomega.output.report import size
 
@@ -33,9 +31,8 @@ METRICS = {
     "Disk": Metric('100 * (1 - node_filesystem_avail_bytes{mountpoint="/"} / node_filesystem_size_bytes)', "{:.0f} %"),
 }
 POINTS = 96
-READ_HISTORY = Call.of(
-    read_metric_history, {name: metric.query for name, metric in METRICS.items()}, seconds=24 * 3600, points=POINTS
-)
+# The arguments of `read_metric_history`.
+HISTORY_QUERY = ({name: metric.query for name, metric in METRICS.items()}, 24 * 3600, POINTS)
 
 
 @dataclass(frozen=True)
@@ -71,7 +68,7 @@ class Plot:
     top: float
 
 
-def current(facts: ClusterStatus) -> dict[str, Gauge]:
+def current(facts: NodeFacts) -> dict[str, Gauge]:
     """Return a gauge for each of METRICS."""
     usage = facts.usage
     root = facts.file_systems.get("/")

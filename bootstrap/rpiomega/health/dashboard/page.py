@@ -6,6 +6,7 @@ import base64
 import datetime
 import hashlib
 import time
+from collections import Counter
 from dataclasses import dataclass, field
 from importlib import resources
 
@@ -13,12 +14,13 @@ import jinja2
 from markupsafe import Markup
 
 from omega.backup.status import BackupState
-from omega.health.facts.cluster import ClusterStatus
+from omega.health.facts.model import NodeFacts
 from rpiomega.backup import target_findings
 from rpiomega.backup.findings import backup_cells
 from rpiomega.health.dashboard import apps, gauges, shortcuts, timeline
 from rpiomega.health.dashboard.snapshot import DashboardSnapshot
-from rpiomega.health.status import cells, new_data
+from rpiomega.health.status import new_data
+from rpiomega.health.status.app_state import State
 from rpiomega.health.status.evaluate import evaluate
 from rpiomega.health.status.view import ClusterView
 from rpiomega.output import report
@@ -122,8 +124,8 @@ def render(snapshot: DashboardSnapshot, live: bool, host: str = "") -> str:
         cluster=cluster,
         summary=summarize(cluster, causes, offline, tiles),
         tiles=tiles,
-        # Without a quorum the URLs are unknown, and the icons at least show which apps still run.
-        home_tiles=[tile for tile in tiles if tile.urls or not cluster.reporting_manager],
+        # If no manager knows the URLs, the icons at least show which apps still run.
+        home_tiles=[tile for tile in tiles if tile.urls or not (cluster.reporting_manager or cluster.last_known)],
         shortcuts={tile.name: shortcuts.of_tile(tile, cluster.site.ingress.domain, host) for tile in tiles},
         findings=groups,
         events=timeline.entries(snapshot),
@@ -165,21 +167,37 @@ def summarize(cluster: ClusterView, causes: list[Finding], offline: list[str], t
     """
     if not cluster.facts and not cluster.busy:
         return Summary("error", "No node is reachable.", "")
-    errors = [finding for finding in causes if finding.severity == "error"]
-    warnings = [finding for finding in causes if finding.severity == "warning"]
+    severity, state = _state(causes, offline, tiles)
+    return Summary(severity, state, _margin(cluster))
+
+
+def _state(causes: list[Finding], offline: list[str], tiles: list[apps.Tile]) -> tuple[str, str]:
+    """Return the severity and the state of a `Summary`."""
     down = [tile.name for tile in tiles if tile.severity == "error"]
-    outages = [
-        f"{names[0]} is {state}" if len(names) == 1 else f"{report.count(len(names), noun)} are {state}"
-        for names, noun, state in ((offline, "node", "offline"), (down, "app", "down"))
-        if names
-    ]
-    if errors or outages:
-        return Summary("error", f"{', and '.join(outages) or report.count(len(errors), 'error')}.", _margin(cluster))
-    if warnings:
-        return Summary("warning", f"Running, with {report.count(len(warnings), 'warning')}.", _margin(cluster))
-    if any(finding.check == new_data.PENDING for finding in causes):
-        return Summary("ok", "Backing up new apps.", _margin(cluster))
-    return Summary("ok", "All well.", _margin(cluster))
+    if outages := _sentence(_clause(offline, "node", "offline"), _clause(down, "app", "down")):
+        return "error", outages
+    degraded = [tile.name for tile in tiles if tile.state is State.DEGRADED]
+    stopped = [tile.name for tile in tiles if tile.state is State.STOPPED]
+    remark = _sentence(_clause(degraded, "app", "degraded"), _clause(stopped, "app", "stopped"))
+    totals = Counter(finding.severity for finding in causes)
+    if totals["error"]:
+        return "error", f"{report.count(totals['error'], 'error')}. {remark}".rstrip()
+    if totals["warning"]:
+        return "warning", f"Running, with {report.count(totals['warning'], 'warning')}. {remark}".rstrip()
+    if remark:
+        return "warning" if degraded else "ok", remark
+    is_backing_up = any(finding.check == new_data.PENDING for finding in causes)
+    return "ok", "Backing up new apps." if is_backing_up else "All well."
+
+
+def _clause(names: list[str], noun: str, state: str) -> str:
+    if len(names) > 1:
+        return f"{report.count(len(names), noun)} are {state}"
+    return f"{names[0]} is {state}" if names else ""
+
+
+def _sentence(*clauses: str) -> str:
+    return f"{', and '.join(filter(None, clauses))}." if any(clauses) else ""
 
 
 def _margin(cluster: ClusterView) -> str:
@@ -212,7 +230,7 @@ def _node_row(snapshot: DashboardSnapshot, name: str) -> NodeRow:
     address = cluster.site.all_nodes[name].address
     if name not in cluster.site.nodes:
         return NodeRow(name, "off", "no instance", address)
-    facts = cluster.facts.get(name, ClusterStatus())
+    facts = cluster.facts.get(name, NodeFacts())
     if name in cluster.maintenance:
         severity = "off"
         state = "in maintenance"
@@ -222,7 +240,7 @@ def _node_row(snapshot: DashboardSnapshot, name: str) -> NodeRow:
     else:
         in_service = facts.swarm.state == "active" or not cluster.site.swarm.enabled
         severity = "ok" if in_service else "warning"
-        state = cells.swarm_cell(cluster, name)
+        state = cluster.swarm_role(name)
     current = gauges.current(facts)
     plots = {
         metric: gauges.plot(snapshot.history.series.get(metric, {}).get(name, []), gauge.limit)

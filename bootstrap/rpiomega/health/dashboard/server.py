@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import json
 import logging
 import socket
 import threading
@@ -15,9 +16,11 @@ import waitress.server
 from werkzeug.exceptions import TooManyRequests
 from werkzeug.wrappers import Response
 
+from omega.apps.run import replicas
+from omega.system import files, layout
 from omega.system.errors import Failure
 from rpiomega.errors import BadInput, Stopped
-from rpiomega.health.dashboard import apps, icon_search, outage, page
+from rpiomega.health.dashboard import apps, icon_search, page
 from rpiomega.health.dashboard.icon_cache import IconCache
 from rpiomega.health.dashboard.login import Login
 from rpiomega.health.dashboard.snapshot import DashboardSnapshot
@@ -124,7 +127,7 @@ def create_app(
     @app.get("/unavailable")
     def unavailable() -> Response:
         """Traefik requests this in place of an app's error, with the app's host name, and sets the status itself."""
-        forecast = outage.forecast(_host())
+        forecast = outage_forecast(_host())
         html = page.notice("unavailable", flask.request.host, dashboard=next(iter(hosts)), forecast=forecast)
         return flask.Response(html, headers={"Retry-After": str(page.RELOAD_INTERVAL)})
 
@@ -134,6 +137,19 @@ def create_app(
         return response
 
     return app
+
+
+def outage_forecast(host: str) -> str:
+    """Return `ReplicaState.forecast` of the app with a host name; "" if there is no such replicated app.
+
+    It reads only this manager's files, so it waits for no election.
+    """
+    try:
+        apps = json.loads(files.read(layout.APPS_BY_HOST) or "{}")
+        pool = replicas.read_status_file()
+    except (OSError, ValueError):
+        return ""
+    return pool.apps.get(apps.get(host), replicas.ReplicaState()).forecast
 
 
 def _host() -> str:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
 
-from omega.health.monitoring.history import History
+from omega.health.monitoring.history import History, read_metric_history
 from rpiomega.errors import NodeError
-from rpiomega.health.dashboard.gauges import READ_HISTORY
+from rpiomega.health.dashboard.gauges import HISTORY_QUERY
 from rpiomega.health.dashboard.snapshot import DashboardSnapshot
 from rpiomega.health.status.gather import gather
 from rpiomega.remote.session import Session
@@ -33,4 +33,4 @@ def take_again(session: Session) -> DashboardSnapshot:
 
 
 def _read_history(session: Session, node: str) -> History:
-    return session.node(node).step(READ_HISTORY, dry_run=True) if node else History()
+    return session.node(node).query(read_metric_history, *HISTORY_QUERY) if node else History()

@@ -6,13 +6,12 @@ import ipaddress
 from collections.abc import Iterator
 
 from omega.board.network import wireguard
-from omega.health.facts.doctor import BoardFacts
-from omega.health.facts.firewall import FirewallFacts
+from omega.health.facts.model import FirewallFacts, NodeFacts
 from rpiomega.output.finding import Finding, apply_hint
 from rpiomega.site import Site, SiteNode, checks
 
 
-def address(node: SiteNode, facts: BoardFacts, site: Site) -> Iterator[Finding]:
+def address(node: SiteNode, facts: NodeFacts, site: Site) -> Iterator[Finding]:
     """Check that the board has the site file's address, and that the address is static."""
     own = [item for item in facts.addresses if (item["device"] == wireguard.INTERFACE) == node.is_remote]
     name = node.name
@@ -35,7 +34,7 @@ def swarm_pool(node: SiteNode, site: Site) -> Iterator[Finding]:
         yield Finding(node.name, "subnet", "warning", message, hint)
 
 
-def dns(node: str, facts: BoardFacts) -> Iterator[Finding]:
+def dns(node: str, facts: NodeFacts) -> Iterator[Finding]:
     """Check that name resolution works."""
     if facts.dns_error:
         hint = f"unless the Internet is down, set network.dns to a working server, then rpiomega bootstrap {node}"
@@ -61,7 +60,7 @@ def firewall(node: str, facts: FirewallFacts, site: Site) -> Iterator[Finding]:
         )
 
 
-def kernel(node: str, facts: BoardFacts) -> Iterator[Finding]:
+def kernel(node: str, facts: NodeFacts) -> Iterator[Finding]:
     """Check that the kernel has VXLAN and IPVS, which the swarm needs."""
     if facts.vxlan_error:
         message = f"cannot create VXLAN devices, which overlay networks need: {facts.vxlan_error}"
@@ -76,7 +75,7 @@ def kernel(node: str, facts: BoardFacts) -> Iterator[Finding]:
         yield Finding(node, "ipvs", "note" if facts.container else "warning", message, hint)
 
 
-def overlay_mtu(node: SiteNode, facts: BoardFacts) -> Iterator[Finding]:
+def overlay_mtu(node: SiteNode, facts: NodeFacts) -> Iterator[Finding]:
     """Check that the overlay networks fit the tunnel. A worker's report is ignored, because hints contain commands."""
     if "manager" in node.roles:
         for network in facts.oversized_networks:

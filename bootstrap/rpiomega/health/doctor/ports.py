@@ -10,7 +10,7 @@ import itertools
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from omega.health.facts.doctor import BoardFacts
+from omega.health.facts.model import NodeFacts
 from omega.health.facts.ports import Endpoint
 from rpiomega.output.finding import Finding
 from rpiomega.site import Site
@@ -82,7 +82,7 @@ class PortProbes:
     outbound: list[Endpoint]
 
 
-def plan(site: Site, facts: dict[str, BoardFacts]) -> dict[str, PortProbes]:
+def plan(site: Site, facts: dict[str, NodeFacts]) -> dict[str, PortProbes]:
     """Return each node's probes for testing the required connections between the examined nodes."""
     probes = {}
     for name, board in facts.items():

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from omega.board import throttling
-from omega.health.facts.system import PowerFacts
+from omega.health.facts.power import PowerFacts
 from omega.system import limits
 from rpiomega.output.finding import Finding
 

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import json
 from collections import Counter
-from dataclasses import asdict
+from dataclasses import asdict, fields
+from typing import Any
 
 from rich.console import Console
 
+from omega.health.facts.model import DamageFacts, ExaminationFacts, NodeFacts
 from rpiomega.health.doctor.run import Diagnosis
 from rpiomega.output.finding import SEVERITIES
 from rpiomega.output.finding_list import print_findings
@@ -29,7 +31,7 @@ def as_json(diagnosis: Diagnosis, seconds: float) -> str:
     return json.dumps(
         {
             "findings": [finding.as_dict() for finding in diagnosis.findings],
-            "facts": {node: asdict(facts) for node, facts in diagnosis.facts.items()},
+            "facts": {node: _examined(facts) for node, facts in diagnosis.facts.items()},
             "ports": {
                 node: [{**asdict(endpoint), "result": result} for endpoint, result in results.items()]
                 for node, results in diagnosis.probes.items()
@@ -38,3 +40,10 @@ def as_json(diagnosis: Diagnosis, seconds: float) -> str:
         },
         indent=2,
     )
+
+
+def _examined(facts: NodeFacts) -> dict[str, Any]:
+    """Return the facts that the doctor evaluates. The defaults of other sections would pass for findings."""
+    names = [field.name for section in (ExaminationFacts, DamageFacts) for field in fields(section)]
+    values = asdict(facts)
+    return {name: values[name] for name in (*names, "usage", "services", "file_systems", "pool")}

@@ -7,11 +7,9 @@ import threading
 from dataclasses import dataclass
 
 from omega.agent.call import Call
-from omega.backup.jobs import read_backup_state
-from omega.backup.status import BackupState
-from omega.health.facts.doctor import BARRIER_TIMEOUT, BoardFacts, examine_board, probe_ports
-from omega.health.facts.ports import Endpoint
-from rpiomega.backup import findings as backup
+from omega.health.facts.model import FactsRequest, NodeFacts
+from omega.health.facts.node import read_facts
+from omega.health.facts.ports import BARRIER_TIMEOUT, Endpoint, probe_ports
 from rpiomega.backup import target_findings
 from rpiomega.errors import NodeError, Stopped, is_busy, is_silent
 from rpiomega.health.doctor import ports
@@ -22,6 +20,7 @@ from rpiomega.remote.bulk import Row
 from rpiomega.remote.node import Event, Node
 from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import Remote
+from rpiomega.site import Site
 
 
 @dataclass(frozen=True)
@@ -29,7 +28,7 @@ class Diagnosis:
     """The findings, the most severe first; and by examined node its facts and the results of its probes."""
 
     findings: list[Finding]
-    facts: dict[str, BoardFacts]
+    facts: dict[str, NodeFacts]
     probes: dict[str, dict[Endpoint, str]]
 
 
@@ -37,29 +36,20 @@ def diagnose(session: Session, names: list[str]) -> Diagnosis:
     """Examine nodes. A node that cannot be examined is a finding. Raise Stopped if interrupted."""
     site = session.site
     remotes: dict[str, Remote] = {}
-    facts: dict[str, BoardFacts] = {}
-    backups: dict[str, BackupState] = {}
-    remote_nodes = [name for name, node in site.nodes.items() if node.is_remote]
+    facts: dict[str, NodeFacts] = {}
 
     def examine(row: Row) -> None:
         row.start("ssh")
         remote = remotes[row.name] = reach.board(session.pool, site, site.nodes[row.name], row.log, any_mark=True)
         remote.connect(session.wait)
-        proxy = site.sources.apt_proxy if row.name in site.home_nodes else ""
-        is_manager = "manager" in site.nodes[row.name].roles
-        behind_tunnel = remote_nodes if is_manager else []
-        facts[row.name] = Node(remote, row.event).query(examine_board, proxy, behind_tunnel, site.wireguard.mtu)
-        if site.backup.enabled and row.name in site.backed_up:
-            backups[row.name] = Node(remote, row.event).query(read_backup_state)
+        facts[row.name] = Node(remote, row.event).query(read_facts, _request(site, row.name))
 
     unreachable = session.run(names, examine, quiet=True, all_at_once=True).errors
     probes, untested = _probe_ports(session, remotes, facts)
     findings = [*evaluate(site, facts), *ports.evaluate(probes)]
     offline = [name for name, error in unreachable.items() if is_silent(error)]
+    backups = {name: board.backup for name, board in facts.items() if board.backup}
     findings += target_findings.check(site, backups, offline)
-    for name, state in backups.items():
-        if state.configured:  # `doctor` also examines blank boards
-            findings += backup.check(name, state, site)
     for check, errors in (("unreachable", unreachable), ("port-test", untested)):
         for name, error in errors.items():
             hint = f"{error.hint} (log: {session.log_folder / name}.log)"
@@ -67,8 +57,19 @@ def diagnose(session: Session, names: list[str]) -> Diagnosis:
     return Diagnosis(ordered(findings), facts, probes)
 
 
+def _request(site: Site, name: str) -> FactsRequest:
+    is_manager = "manager" in site.nodes[name].roles
+    return FactsRequest(
+        ["system", "storage", "damage", "examination"],
+        has_backups=site.backup.enabled and name in site.backed_up,
+        apt_proxy=site.sources.apt_proxy if name in site.home_nodes else "",
+        remote_nodes=[other for other, node in site.nodes.items() if is_manager and node.is_remote],
+        tunnel_mtu=site.wireguard.mtu,
+    )
+
+
 def _probe_ports(
-    session: Session, remotes: dict[str, Remote], facts: dict[str, BoardFacts]
+    session: Session, remotes: dict[str, Remote], facts: dict[str, NodeFacts]
 ) -> tuple[dict[str, dict[Endpoint, str]], dict[str, NodeError]]:
     """Run `probe_ports` on all examined nodes at once; return the results and the errors, each by node."""
     planned = ports.plan(session.site, facts)

@@ -1,4 +1,4 @@
-"""Findings about a board's file systems, its pool and the speed of its SD card."""
+"""Findings about a board's file systems, its pool, the speed of its SD card, and damaged files."""
 
 from __future__ import annotations
 
@@ -7,12 +7,20 @@ from dataclasses import replace
 
 from omega.apps.run.replicas import PoolState
 from omega.cluster import damage
-from omega.health.facts.storage import FileSystem, WriteLatency
+from omega.health.facts.model import JOURNAL, KEPT, LIST, RECORD, STATE, DamagedFile, FileSystem, WriteLatency
 from omega.system import limits, mounts
 from omega.system.units import size
 from rpiomega.output.finding import Finding
 
 REPLICATION_GUIDE = "see `rpiomega help replication troubleshooting`"
+FORMATS_GUIDE = "`rpiomega help formats damaged-files`"
+_CONSEQUENCES = {
+    RECORD: "no command changes its app or stack",
+    LIST: "what it lists is unknown",
+    KEPT: "`rpiomega kept ls` lacks its data",
+    JOURNAL: "an interrupted operation cannot finish",
+    STATE: "its stopped services and finished jobs will start again",
+}
 MAX_KEPT_NAMES = 3
 # Milliseconds for a small synchronous write. Good SD cards have a median of 3 to 30.
 MEDIAN_WRITE_WARNING, MEDIAN_WRITE_ERROR, SLOWEST_WRITE_WARNING = 100.0, 500.0, 2000.0
@@ -103,6 +111,23 @@ def latency(node: str, writes: WriteLatency) -> Iterator[Finding]:
 
 
 def damaged_state(node: str, messages: dict[str, str]) -> Iterator[Finding]:
-    """Report the result of `omega.health.facts.damage.find`."""
+    """Yield a finding for each daemon that rejects its own files."""
     for component, message in messages.items():
         yield Finding(node, "damaged", "error", f"{component} cannot use its state: {message}", damage.HINT)
+
+
+def damaged_files(node: str, damaged: list[DamagedFile]) -> Iterator[Finding]:
+    """Yield a finding for each of rpiomega's stored files that a node can no longer read."""
+    for file in damaged:
+        message = f"{file.path} is damaged, so {_CONSEQUENCES[file.kind]}"
+        yield Finding(node, "damaged-file", "error", message, _repair_hint(node, file))
+
+
+def _repair_hint(node: str, file: DamagedFile) -> str:
+    if file.copy:
+        return f"rpiomega ssh {node} -- sudo cp -p {file.copy} {file.path}"
+    if file.kind in (RECORD, LIST):
+        return f"rpiomega restore file {node}:{file.path}; without a backup, see {FORMATS_GUIDE}"
+    if file.kind == STATE:
+        return f"rpiomega restart {file.path.split('/')[-2]}"
+    return f"see {FORMATS_GUIDE}"

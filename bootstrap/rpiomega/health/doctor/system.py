@@ -6,8 +6,7 @@ from collections.abc import Iterator
 
 from omega.board.salt import salt_config
 from omega.cluster import damage
-from omega.health.facts.doctor import BoardFacts
-from omega.health.facts.system import BootFacts
+from omega.health.facts.model import BootFacts, NodeFacts
 from omega.system import limits
 from rpiomega.output.finding import Finding
 from rpiomega.site import Site, SiteNode
@@ -17,7 +16,7 @@ from rpiomega.site.monitoring import MONITORING_MASTER_MEMORY_MB
 MANAGER_MEMORY_MB = 750
 
 
-def memory_cgroup(node: str, facts: BoardFacts) -> Iterator[Finding]:
+def memory_cgroup(node: str, facts: NodeFacts) -> Iterator[Finding]:
     """Check that the running kernel has the memory cgroup."""
     if facts.boot.memory_cgroup:
         return
@@ -59,7 +58,7 @@ def memory(node: SiteNode, total_mb: int, site: Site) -> Iterator[Finding]:
         yield Finding(node.name, "monitoring-memory", "warning", message, hint)
 
 
-def clock(node: str, facts: BoardFacts) -> Iterator[Finding]:
+def clock(node: str, facts: NodeFacts) -> Iterator[Finding]:
     """Check that the clock is correct and synchronised. Certificates and tokens depend on it."""
     offset = facts.clock.offset
     synchronised = facts.clock.synchronised
@@ -75,19 +74,21 @@ def clock(node: str, facts: BoardFacts) -> Iterator[Finding]:
         yield Finding(node, "clock-sync", "warning", "the clock is not synchronised", hint)
 
 
-def software(node: str, facts: BoardFacts) -> Iterator[Finding]:
+def software(node: str, facts: NodeFacts) -> Iterator[Finding]:
     """Check that Docker and the minion run if they are installed, and that no other orchestrator is installed."""
-    for unit, state in facts.stopped_units.items():
+    for unit in ("docker", "salt-minion"):
+        if facts.services.get(unit, True):
+            continue
         hint = f"on {node}: sudo systemctl start {unit}; if that fails: sudo journalctl -u {unit} -n 30"
         if unit == "docker" and facts.damage:
             hint = damage.HINT
-        yield Finding(node, unit, "error", f"{unit}.service is {state}", hint)
+        yield Finding(node, unit, "error", f"{unit} is not running", hint)
     for program in facts.conflicting_software:
         message = f"{program} is installed, and competes for ports, iptables rules and containers"
         yield Finding(node, "conflict", "warning", message, f"uninstall {program}, or use a fresh SD card")
 
 
-def master_settings(node: str, facts: BoardFacts) -> Iterator[Finding]:
+def master_settings(node: str, facts: NodeFacts) -> Iterator[Finding]:
     """Check that no leftover setting makes the Salt master trust its minions."""
     if facts.unsafe_master_settings:
         yield Finding(node, "master-config", "error", *salt_config.describe_unsafe(facts.unsafe_master_settings))

@@ -8,16 +8,18 @@ from collections.abc import Collection, Iterator
 from dataclasses import replace
 
 from omega.board import security_updates
+from omega.board.formula import revisions
 from omega.cluster import damage
-from omega.health.facts.cluster import ClusterStatus, ConsulMember
+from omega.health.facts.consul import ConsulMember
+from omega.health.facts.model import NodeFacts
 from omega.health.monitoring.alerts import NO_SAMPLES_HINT, MonitoringHealth
 from omega.system.quorum import majority
 from rpiomega import __version__, revision
 from rpiomega.backup import findings as backup
 from rpiomega.backup import target_findings
-from rpiomega.health.doctor import certificates, storage, stored_files
-from rpiomega.health.status import new_data, remote, replication, revisions, services
-from rpiomega.health.status.service_state import waits_for_maintenance
+from rpiomega.health.doctor import certificates, storage
+from rpiomega.health.status import new_data, remote, replication, services
+from rpiomega.health.status.app_state import waits_for_maintenance
 from rpiomega.health.status.view import ClusterView, NodeEntry, Quorum
 from rpiomega.output.finding import Finding, apply_hint, ordered, up_hint
 from rpiomega.output.report import node_list
@@ -77,9 +79,8 @@ def _needs_rebuild(cluster: ClusterView) -> bool:
     """Return whether a node was left out, a manager's or the master's state is unusable, or the swarm is gone."""
     if any(map(cluster.was_left_out, cluster.facts)):
         return True
-    managers = [cluster.facts.get(node.name, ClusterStatus()) for node in cluster.site.managers]
-    master = cluster.facts.get(cluster.site.master.name, ClusterStatus())
-    if any(facts.damage for facts in [master, *managers]):
+    managers = [cluster.facts.get(node.name, NodeFacts()) for node in cluster.site.managers]
+    if any(facts.damage for facts in [cluster.master, *managers]):
         return True
     have_left = all(facts.swarm.state == "inactive" or damage.lacks_raft_log(facts.swarm.error) for facts in managers)
     return have_left and cluster.record.get("state") == "ready" and not cluster.swarm_leader
@@ -116,16 +117,30 @@ def _node(cluster: ClusterView, name: str) -> Iterator[Finding]:
         return
     yield from _salt_services(cluster, name)
     yield from _damage(cluster, name)
-    yield from stored_files.check(name, facts.damaged_files)
+    yield from storage.damaged_files(name, facts.damaged_files)
     if _awaits_first_apply(facts):
         return
-    yield from revisions.check(cluster, name)
+    yield from check_last_apply(cluster, name)
     yield from _swarm_membership(cluster, name)
     yield from _consul_membership(cluster, name)
     yield from _master_archive(cluster, name)
     yield from _unattended_updates(cluster, name)
-    yield from backup.check(name, cluster.backups.get(name), cluster.site)
-    yield from _monitoring(name, cluster.monitoring.get(name, MonitoringHealth()))
+    yield from backup.check(name, facts.backup, cluster.site)
+    yield from _monitoring(name, facts.monitoring)
+
+
+def check_last_apply(cluster: ClusterView, name: str) -> Iterator[Finding]:
+    """Yield a finding if the master or a manager has applied something that a node lacks, or its apply failed."""
+    trusted = {cluster.site.master.name, *(node.name for node in cluster.site.managers)}
+    peers = [facts.applied for other, facts in cluster.facts.items() if other in trusted]
+    own = replace(cluster.facts[name].applied, node=name)
+    if own.failures:
+        message = "a state has failed in its last apply, so it may still accept a key that was revoked"
+        yield Finding(name, "failed-apply", "warning", message, f"this names the state: {apply_hint(name)}")
+    elif revisions.has_missed_apply(own, peers):
+        message = "has missed an apply, and may still accept a key that was revoked"
+        hint = f"after a boot it catches up by itself while the master is on; otherwise: {apply_hint(name)}"
+        yield Finding(name, "missed-apply", "warning", message, hint)
 
 
 def _damage(cluster: ClusterView, name: str) -> Iterator[Finding]:
@@ -217,7 +232,7 @@ def _not_bootstrapped(cluster: ClusterView) -> Iterator[Finding]:
         yield Finding(new[0], "bootstrap", "error", f"not bootstrapped yet: {node_list(new)}", hint)
 
 
-def _awaits_first_apply(facts: ClusterStatus) -> bool:
+def _awaits_first_apply(facts: NodeFacts) -> bool:
     """Return whether a node is bootstrapped, but has none of the software that the states install."""
     return not (facts.blank or facts.b2 or facts.consul.members) and facts.swarm.state in ("", "inactive")
 
@@ -248,7 +263,7 @@ def _kit_files(cluster: ClusterView) -> Iterator[Finding]:
 def _formula(cluster: ClusterView) -> Iterator[Finding]:
     """Yield a finding if the master's formula is not the workstation's, unless the master follows a git remote."""
     master = cluster.site.master.name
-    facts = cluster.facts.get(master, ClusterStatus())
+    facts = cluster.master
     if cluster.site.formula.remote or not cluster.own_formula or facts.formula_digest in ("", cluster.own_formula):
         return
     versions = f"({facts.formula_version}) than this rpiomega ({__version__})"
@@ -263,9 +278,9 @@ def _formula(cluster: ClusterView) -> Iterator[Finding]:
 
 
 def _certificate(cluster: ClusterView) -> Iterator[Finding]:
-    record = cluster.certificate
+    record = cluster.master.certificate
     master = cluster.site.master.name
-    if not record or cluster.facts[master].blank:
+    if not record or cluster.master.blank:
         return
     names = f"*.{cluster.site.ingress.domain}"
     hint = "rpiomega certificate"
@@ -280,7 +295,7 @@ def _certificate(cluster: ClusterView) -> Iterator[Finding]:
 
 def _ingress_address(cluster: ClusterView) -> Iterator[Finding]:
     """Yield a finding if several managers hold the address. VRRP has no quorum: each side of a partition takes it."""
-    holders = [node.name for node in cluster.site.managers if cluster.facts.get(node.name, ClusterStatus()).has_ingress]
+    holders = [node.name for node in cluster.site.managers if cluster.facts.get(node.name, NodeFacts()).has_ingress]
     if len(holders) > 1:
         address = cluster.site.ingress.address
         message = f"{' and '.join(holders)} hold the ingress address {address}, so some devices may not reach the apps"
@@ -359,7 +374,7 @@ def _node_list(cluster: ClusterView) -> Iterator[Finding]:
             hint = f"{_removal_hint(cluster, node)}; to keep it, add it to the site file and bootstrap it"
             yield Finding(node.name, "unknown-node", "error" if is_unvouched else "warning", message, hint)
             continue
-        reported = cluster.facts.get(node.name, ClusterStatus()).swarm
+        reported = cluster.facts.get(node.name, NodeFacts()).swarm
         # A stopped, locked or broken engine does not report its NodeID, so the entry may still be its own.
         has_other_id = (reported.node_id or reported.state == "inactive") and node.id != reported.node_id
         if is_unvouched:

@@ -10,11 +10,10 @@ from rich.console import Console
 from rich.table import Table
 
 from omega.cluster.services.service_states import Service
-from omega.health.facts.cluster import ClusterStatus
+from omega.health.facts.model import NodeFacts
 from rpiomega.backup import target_findings
 from rpiomega.backup.findings import backup_cells
-from rpiomega.health.status.cells import swarm_cell
-from rpiomega.health.status.services import app_node
+from rpiomega.health.status.app_state import node_of
 from rpiomega.health.status.view import ClusterView, Quorum
 from rpiomega.output import terminal
 from rpiomega.output.finding import Finding
@@ -105,12 +104,12 @@ def rows(cluster: ClusterView) -> list[dict[str, Any]]:
     """
     result = []
     for name, node in cluster.site.all_nodes.items():
-        facts = cluster.facts.get(name, ClusterStatus())
+        facts = cluster.facts.get(name, NodeFacts())
         row = {
             "name": name,
             "address": node.address,
             "roles": node.roles,
-            "swarm": swarm_cell(cluster, name) + (", maintenance" if name in cluster.maintenance else ""),
+            "swarm": cluster.swarm_role(name) + (", maintenance" if name in cluster.maintenance else ""),
             "consul": _consul_cell(cluster, name),
             "docker": facts.swarm.version,
             "b2": facts.b2,
@@ -129,7 +128,7 @@ def service_rows(cluster: ClusterView) -> list[dict[str, Any]]:
 
 def _service_row(cluster: ClusterView, name: str, service: Service) -> dict[str, Any]:
     if service.app_services:
-        app = cluster.app_on(app_node(cluster, name, service), name)
+        app = cluster.app_on(node_of(cluster, name), name)
         running = app.count_running(service.app_services)
         desired = app.count_desired(service.app_services)
     else:

@@ -11,10 +11,10 @@ from omega.apps.model.state import FAILING, RUNNING, STOPPED, ServiceState
 from omega.apps.records import supervisor_service
 from omega.apps.run import journal
 from omega.cluster.services.service_states import ENDED, Service, missing_from_swarm
-from omega.health.facts.cluster import ClusterStatus
+from omega.health.facts.model import NodeFacts
 from omega.system import routes, service_data
 from omega.system.service_data import ANONYMOUS, DISPOSABLE, HERE, LABEL, MISSING, VOLUME, Data
-from rpiomega.health.status.service_state import ServiceSymptom, symptoms_of
+from rpiomega.health.status.app_state import ServiceSymptom, node_of, symptoms_of
 from rpiomega.health.status.view import ClusterView, NodeEntry
 from rpiomega.output.finding import Finding, apply_hint
 from rpiomega.output.report import node_list
@@ -123,7 +123,7 @@ def _former_copies(cluster: ClusterView, name: str, service: Service) -> Iterato
     """Yield the nodes that an app has not left completely, after an interrupted move or a restore elsewhere."""
     if not service.app_services:
         return
-    labelled = _holder(cluster, Data(service_data.BIND, naming.folder_of(name)))
+    labelled = cluster.holder_of(Data(service_data.BIND, naming.folder_of(name)))
     holder = labelled.name if labelled else ""
     has_arrived = (
         bool(cluster.app_on(holder, name).version) and labelled and labelled.data[naming.label_of(name)] == HERE
@@ -145,7 +145,7 @@ def _not_deployed(cluster: ClusterView) -> Iterator[Finding]:
     if not cluster.swarm_nodes:  # no manager can list the services
         return
     master = cluster.site.master.name
-    recorded = set(cluster.facts.get(master, ClusterStatus()).recorded)
+    recorded = set(cluster.master.recorded)
     if missing := missing_from_swarm(recorded, cluster.services):
         message = f"the swarm lacks {', '.join(missing)}, probably after an interrupted rebuild or `docker service rm`"
         yield Finding(master, "not-deployed", "error", message, apply_hint())
@@ -224,7 +224,7 @@ def _diagnose_scheduling(cluster: ClusterView, name: str, service: Service) -> t
 def _eligible_nodes(cluster: ClusterView, name: str, service: Service) -> list[NodeEntry]:
     """Return the nodes that should run the ingress or an app, without those that the cluster itself may drain."""
     if service.app_services:
-        nodes = [node for node in cluster.swarm_nodes if node.name == app_node(cluster, name, service)]
+        nodes = [node for node in cluster.swarm_nodes if node.name == node_of(cluster, name)]
     elif service.stack == routes.INGRESS_STACK:
         nodes = [node for node in cluster.swarm_nodes if node.manager]
     else:
@@ -237,7 +237,7 @@ def _diagnose_data(cluster: ClusterView, name: str, service: Service, data: Data
     """Like `_diagnose`, for the node that has `data`; None if the cause lies elsewhere."""
     manager = cluster.reporting_manager
     is_app = bool(service.app_services)
-    holder = _holder(cluster, data)
+    holder = cluster.holder_of(data)
     if holder is None:
         for node in cluster.facts:
             if cluster.app_on(node, name).moving_to:  # the label has left one node, and not reached the other
@@ -258,7 +258,7 @@ def _diagnose_data(cluster: ClusterView, name: str, service: Service, data: Data
         else:
             hint = service_data.missing_hint(data, node)
         return node, f"its {data} is missing on {node}", hint
-    facts = cluster.facts.get(node, ClusterStatus())
+    facts = cluster.facts.get(node, NodeFacts())
     if is_app and (cluster.app_on(node, name).problem or not service.error):
         return node, *_diagnose_app(cluster, node, name, service)
     for disk in facts.absent_disks:
@@ -274,7 +274,7 @@ def _diagnose_tasks(cluster: ClusterView, name: str, service: Service) -> tuple[
     """Like `_diagnose`, from the last error of the service's tasks, and from what their nodes know about it."""
     manager = cluster.reporting_manager
     if service.app_services:
-        node = app_node(cluster, name, service)
+        node = node_of(cluster, name)
         if node and not service.error.startswith(NO_NODE):
             return node, *_diagnose_app(cluster, node, name, service)
         return manager, service.error, f"on {manager}: sudo docker node ls; the app's node must be ready and active"
@@ -284,19 +284,9 @@ def _diagnose_tasks(cluster: ClusterView, name: str, service: Service) -> tuple[
     return manager, service.error, f"rpiomega logs {name}"
 
 
-def app_node(cluster: ClusterView, name: str, service: Service) -> str:
-    """Return the node that has an app's label, or else its supervisor or its version; "" if none is known."""
-    for data in service.data:
-        if holder := _holder(cluster, data):
-            return holder.name
-    if nodes := cluster.nodes_of(service):  # a remote node has no labels of data
-        return nodes[0].name
-    return next((node for node, facts in cluster.facts.items() if name in facts.apps), "")
-
-
 def _diagnose_app(cluster: ClusterView, node: str, name: str, supervisor: Service) -> tuple[str, str]:
     """Return the cause and the hint for an app whose supervisor does not run, or has not started the app yet."""
-    facts = cluster.facts.get(node, ClusterStatus())
+    facts = cluster.facts.get(node, NodeFacts())
     app = cluster.app_on(node, name)
     if facts.lacks_supervisor_image:
         return NO_SUPERVISOR_IMAGE, _supervisor_image_hint(node)
@@ -351,7 +341,7 @@ def _volume_copies(cluster: ClusterView) -> Iterator[Finding]:
     """Yield a finding for each service volume that also has data on a node where no service should use it."""
     for volume, services in sorted(_services_by_volume(cluster).items()):
         data = Data(VOLUME, volume)
-        holder = _holder(cluster, data) if any(data.label in service.pins for service in services) else None
+        holder = cluster.holder_of(data) if any(data.label in service.pins for service in services) else None
         if holder and holder.data[data.label] == MISSING:
             continue  # the other copy is the only one
         with_data = {name for name, facts in cluster.facts.items() if volume in facts.volumes}
@@ -394,9 +384,3 @@ def _anonymous_volumes(cluster: ClusterView) -> Iterator[Finding]:
             f"if it is disposable, add `{LABEL}: {DISPOSABLE}:{paths[0]}` to its `labels:`"
         )
         yield Finding(node, "anonymous-volume", "warning", message, hint)
-
-
-def _holder(cluster: ClusterView, data: Data) -> NodeEntry | None:
-    """Return the node that has the label of `data`. A node that rejoined has two entries; the ready one wins."""
-    holders = [node for node in cluster.swarm_nodes if data.label in node.data]
-    return max(holders, key=lambda node: node.state == "ready", default=None)

@@ -1,4 +1,4 @@
-"""Combines the facts that the nodes report into one view of the cluster. Pure functions.
+"""What `rpiomega status` and the dashboard ask the nodes, and how the answers become one view. Pure functions.
 
 A worker is believed only about itself. What it reports about the cluster is used only if no other node can report it.
 """
@@ -13,14 +13,15 @@ from typing import TYPE_CHECKING, Any
 from omega.apps.model.state import AppState
 from omega.backup.status import BackupState
 from omega.cluster.services.service_states import Service
-from omega.health.facts.cluster import ClusterStatus, ConsulMember, ConsulStatus, Published, SwarmNode
-from omega.health.monitoring.alerts import MonitoringHealth
+from omega.health.facts.consul import ConsulMember, ConsulStatus, Published
+from omega.health.facts.model import FactsRequest, NodeFacts
+from omega.health.facts.swarm import SwarmNode
 from omega.system import quorum, rfc3339
 from omega.system.errors import ClassifiedFailure
-from rpiomega.errors import NodeError, is_busy, is_silent
+from omega.system.service_data import Data
+from rpiomega.errors import NodeError, Refused, is_busy, is_silent
 
 if TYPE_CHECKING:
-    from omega.ingress.acme import CertificateRecord
     from rpiomega.health.site_outline import AnySite
     from rpiomega.remote.cloud.driver import CloudError, Instance
 
@@ -63,13 +64,12 @@ class NodeEntry(SwarmNode):
 
 @dataclass
 class ClusterView:
-    """The state of the cluster. `facts` and `backups` are by reachable node; `unreachable` has the others' errors."""
+    """The state of the cluster. `facts` are by reachable node; `unreachable` has the others' errors."""
 
     site: AnySite
-    facts: dict[str, ClusterStatus]
+    facts: dict[str, NodeFacts]
     unreachable: dict[str, NodeError]
-    backups: dict[str, BackupState] = field(default_factory=dict)
-    managers: dict[str, ClusterStatus] = field(default_factory=dict)  # those that are believed about the swarm
+    managers: dict[str, NodeFacts] = field(default_factory=dict)  # those that are believed about the swarm
     cluster_id: str = ""
     cluster_ids: dict[str, list[str]] = field(default_factory=dict)  # swarm ID -> its managers
     swarm_leader: str = ""
@@ -84,12 +84,20 @@ class ClusterView:
     instances: dict[str, Instance] = field(default_factory=dict)  # by cloud node
     provider_errors: dict[str, CloudError] = field(default_factory=dict)  # provider -> why it could not be queried
     tunnel_failures: dict[str, list[str]] = field(default_factory=dict)  # remote node -> addresses that it cannot reach
-    monitoring: dict[str, MonitoringHealth] = field(default_factory=dict)  # of the monitoring node and its deputy
-    certificate: CertificateRecord | None = None  # of the site's domain; None if the master was not asked
     site_file_differs: bool = False  # between the master and the workstation
     kit_files: list[str] = field(default_factory=list)  # the recovery kits in the workstation's site folder
     own_formula: str = ""  # the digest of the workstation's formula
     now: float = field(default_factory=time.time)  # seconds since 1970
+
+    @property
+    def backups(self) -> dict[str, BackupState]:
+        """Return the backup state of each reachable node that should have backups."""
+        return {name: facts.backup for name, facts in self.facts.items() if facts.backup}
+
+    @property
+    def master(self) -> NodeFacts:
+        """Return the master's facts; empty ones if it has not reported."""
+        return self.facts.get(self.site.master.name, NodeFacts())
 
     @property
     def busy(self) -> list[str]:
@@ -137,13 +145,25 @@ class ClusterView:
         """Return the swarm's services by name."""
         return self.facts[self.reporting_manager].deployed if self.reporting_manager else {}
 
+    @property
+    def last_known(self) -> dict[str, list[str]]:
+        """Return the URLs of each app and stack as the managers remember them, while none can list the services."""
+        if self.reporting_manager:
+            return {}
+        return {name: urls for facts in self.managers.values() for name, urls in facts.last_known.items()}
+
     def nodes_of(self, service: Service) -> list[NodeEntry]:
         """Return the nodes that run a task of a service."""
         return [node for node in self.swarm_nodes if node.id in service.nodes]
 
+    def holder_of(self, data: Data) -> NodeEntry | None:
+        """Return the node that has the label of `data`. A node that rejoined has two entries; the ready one wins."""
+        holders = [node for node in self.swarm_nodes if data.label in node.data]
+        return max(holders, key=lambda node: node.state == "ready", default=None)
+
     def app_on(self, node: str, name: str) -> AppState:
         """Return what a node reports of an app; an empty state if it reports nothing."""
-        return self.facts.get(node, ClusterStatus()).apps.get(name, AppState())
+        return self.facts.get(node, NodeFacts()).apps.get(name, AppState())
 
     @property
     def offline_manager(self) -> str:
@@ -174,30 +194,61 @@ class ClusterView:
 
     def is_unlisted(self, name: str) -> bool:
         """Return whether a node considers itself a member of the swarm, but the managers do not list it."""
-        swarm = self.facts.get(name, ClusterStatus()).swarm
+        swarm = self.facts.get(name, NodeFacts()).swarm
         joined = swarm.state in ("active", "pending") and swarm.node_id
         same_swarm = not swarm.cluster_id or swarm.cluster_id == self.cluster_id
         return bool(joined and same_swarm and self.swarm_nodes) and not any(
             node.id == swarm.node_id for node in self.swarm_nodes
         )
 
+    def swarm_role(self, name: str) -> str:
+        """Return a node's role in the swarm, or its state if it has none."""
+        if name not in self.site.nodes:
+            return "no instance"
+        if name in self.busy:
+            return "busy"
+        if name not in self.facts:
+            states = (node.state for node in self.swarm_nodes if node.name == name and not node.is_former)
+            return next(states, "unknown")
+        swarm = self.facts[name].swarm
+        if swarm.state != "active":
+            return swarm.state or "no engine"
+        if self.is_unlisted(name):
+            return "not in the node list"
+        role = "manager" if swarm.manager else "worker"
+        return f"{role}, leader" if name == self.swarm_leader else role
+
     def was_left_out(self, name: str) -> bool:
         """Return whether a node `is_unlisted`, and Consul has never known it either, as after `rebuild --without`."""
         return self.is_unlisted(name) and bool(self.published) and name not in self.published
 
 
-def compose(
-    site: AnySite,
-    facts: dict[str, ClusterStatus],
-    unreachable: dict[str, NodeError],
-    backups: dict[str, BackupState] | None = None,
-) -> ClusterView:
-    """Return the cluster view for the facts of the reachable nodes.
+def request(site: AnySite, name: str) -> FactsRequest:
+    """Return the request for the facts of a node that a cluster view needs."""
+    sections = ["swarm", "consul", "apps", "system", "storage", "damage"]
+    if name == site.master.name:
+        sections.append("master")
+    is_monitoring = name in (site.monitoring_node, site.monitoring_deputy)
+    return FactsRequest(
+        sections,
+        ingress=site.ingress.address,
+        domain=site.ingress.domain,
+        has_backups=site.backup.enabled and name in site.backed_up,
+        has_prometheus=name == site.history_node,
+        has_alertmanager=is_monitoring and bool(site.monitoring.receivers),
+    )
 
-    :param unreachable: node -> the error of its query
-    :param backups: node -> its backup state, if that was queried
-    """
-    cluster = ClusterView(site, facts, unreachable, backups or {})
+
+def refuse_busy(name: str, facts: NodeFacts) -> None:
+    """Raise Refused (``busy``) if a node's facts are incomplete because it is overloaded."""
+    if facts.busy:
+        hint = f"try again in a few minutes; if the node stays busy, see `rpiomega top {name}`"
+        raise Refused("busy", f"the node is up, but so busy that {facts.busy} has not responded", hint)
+
+
+def compose(site: AnySite, facts: dict[str, NodeFacts], unreachable: dict[str, NodeError]) -> ClusterView:
+    """Return the cluster view for the facts of the reachable nodes, and the errors of the others."""
+    cluster = ClusterView(site, facts, unreachable)
     servers = {site.master.name, *(node.name for node in site.managers)}
     agents = {name: status.consul for name, status in facts.items() if status.consul.members or status.consul.record}
     _add_consul(cluster, [consul for name, consul in agents.items() if name in servers] or _with_each_other(agents))

@@ -12,8 +12,10 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
+from omega.health.facts import owners
+from omega.health.facts.owners import Owner
 from omega.health.top import model
-from omega.health.top.model import Consumer, Disk, DiskItem, NodeResources, Owner
+from omega.health.top.model import Consumer, Disk, DiskItem, NodeResources
 from omega.system import layout
 from omega.system.limits import is_nearly_full
 from rpiomega.health.doctor import power
@@ -30,8 +32,8 @@ BUSY_IO_WAIT_PERCENT = 20
 FULL_MEMORY_RATIO = 0.9
 
 COLUMNS = ("CPU", "MEMORY", "I/O", "DATA", "IMAGES", "LOGS", "LAYERS")
-DEPLOYMENTS = (model.APP, model.STACK, model.CONTAINER)
-GROUPS = {model.CLUSTER: "(rpiomega, Docker, Salt)", model.SYSTEM: "(other programs)"}
+DEPLOYMENTS = (owners.APP, owners.STACK, owners.CONTAINER)
+GROUPS = {owners.CLUSTER: "(rpiomega, Docker, Salt)", owners.SYSTEM: "(other programs)"}
 # Kind -> (what it is, what frees it).
 ITEMS = {
     model.DATA: ("data of {name}", ""),
@@ -194,7 +196,7 @@ def _title(owner: Owner) -> str:
 
 
 def _unit_title(owner: Owner) -> str:
-    return owner.name if owner.kind == model.APP else f"{owner.name} ({owner.kind})"
+    return owner.name if owner.kind == owners.APP else f"{owner.name} ({owner.kind})"
 
 
 def _rows(resources: NodeResources, title: Callable[[Owner], str]) -> dict[str, _Row]:
@@ -219,7 +221,7 @@ def _disk(node: str, disk: Disk) -> list[str]:
     ssh = f"rpiomega ssh {node} -- sudo"
     groups: dict[tuple[str, str], list[DiskItem]] = defaultdict(list)
     for item in disk.items:
-        is_of_cluster = item.kind == model.DATA and item.owner.kind == model.CLUSTER
+        is_of_cluster = item.kind == model.DATA and item.owner.kind == owners.CLUSTER
         text, hint = ITEMS[model.STATE if is_of_cluster else item.kind]
         groups[text.format(name=_unit_title(item.owner), path=item.path), hint.format(ssh=ssh)].append(item)
 

@@ -1,54 +1,36 @@
-"""The read-only functions of `rpiomega doctor --report`. They work on a blank board, and on a damaged one."""
+"""The section ``report``: a board's lines in a bug report. It works on a blank board, and on a damaged one."""
 
 from __future__ import annotations
 
 import contextlib
+import functools
 import ipaddress
 import os
 import platform
 import re
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
-from typing import Annotated
 
 from omega.agent import api
 from omega.agent.board import Board
-from omega.agent.shell import Shell
 from omega.board import boot_files, usage
 from omega.board.formula import formula_tree
 from omega.board.network import links, rollback
 from omega.board.network.static_address import detect_stack
 from omega.board.salt import salt_onedir, salt_pip
-from omega.health.facts import journal
-from omega.system import consul_agent, layout, units
+from omega.health.facts import consul, journal
+from omega.health.facts.model import FactsRequest, ReportFacts
+from omega.health.facts.swarm import Engine, swarm_status
+from omega.system import consul_agent, job, layout, process, systemctl, units
 from omega.system.errors import Failure
-from omega.system.schema import Matches
 
 MAX_ERRORS = 300  # the newest of each source
 LOCAL_NETWORKS = ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "127.0.0.0/8", "169.254.0.0/16")
-Label = Annotated[str, Matches("[A-Za-z ]{1,15}")]  # begins a line, so it must not pass for another node's heading
 _INTERFACE = re.compile(r"(eth|end|eno|enp|ens|wlan)\w{1,4}")  # other names may have the MAC address
 _BOOT_FLAG = re.compile(r"\b(?:systemd\.unified_)?(?:cgroup\w*|psi|swapaccount)=[\w,]+")
 
 
-@dataclass(frozen=True)
-class BoardReport:
-    """The result of `read_board_report`. Only `facts` can be published as they are.
-
-    :param facts: a label such as ``Docker`` -> a line that is composed of known fields
-    :param problems: a label -> an error message about that fact
-    :param errors: the last errors in the journal
-    """
-
-    facts: dict[Label, str]
-    problems: dict[Label, str]
-    errors: list[journal.JournalError]
-
-
-def read_board_report(board: Board) -> BoardReport:
-    """Return what a bug report says about a board. A fact that cannot be read is among the problems."""
-    # The output of the commands would otherwise go to the workstation's log, with the secrets still in it.
-    board.shell = Shell(lambda line: None, board.cancelled)
+def read(board: Board, request: FactsRequest, engine: Engine) -> ReportFacts:
+    """Return the section. A line that cannot be read fails no other."""
     readers: dict[str, Callable[[Board], str]] = {
         "board": _hardware,
         "system": _system,
@@ -59,26 +41,28 @@ def read_board_report(board: Board) -> BoardReport:
         "address change": _address_change,
         "packages": _packages,
         "Salt": _salt,
-        "Docker": _docker,
+        "Docker": functools.partial(_docker, engine),
         "Consul": _consul,
         "formula": _formula,
         "failed units": _failed_units,
     }
-    report = BoardReport({}, {}, [])
-    for label, read in readers.items():
-        with _noting_problem(report, label):
-            report.facts[label] = read(board)
-    with _noting_problem(report, "journal"):
-        report.errors.extend(_errors(board))
+    report = ReportFacts()
+    # The output of the commands would otherwise go to the workstation's log, with the secrets still in it.
+    with job.unlogged():
+        for label, read_line in readers.items():
+            with _noting_problem(report, label):
+                report.safe_lines[label] = read_line(board)
+        with _noting_problem(report, "journal"):
+            report.journal_errors.extend(_errors(board))
     return report
 
 
 @contextlib.contextmanager
-def _noting_problem(report: BoardReport, label: str) -> Iterator[None]:
+def _noting_problem(report: ReportFacts, label: str) -> Iterator[None]:
     try:
         yield
     except (Failure, OSError, ValueError, LookupError) as error:
-        report.problems[label] = str(getattr(error, "message", error))
+        report.unreadable[label] = str(getattr(error, "message", error))
 
 
 def shown_address(text: str) -> str:
@@ -117,8 +101,8 @@ def _load(board: Board) -> str:
 
 
 def _storage(board: Board) -> str:
-    root = board.shell.run(["findmnt", "--noheadings", "--nofsroot", "--output=SOURCE,FSTYPE", "/"]).last
-    parts = [f"root on {' '.join(root.split())}"]
+    root = process.logged(["findmnt", "--noheadings", "--nofsroot", "--output=SOURCE,FSTYPE", "/"]).stdout
+    parts = [f"root on {' '.join(process.last_line(root).split())}"]
     for card in board.glob("/sys/block/mmcblk?/device"):
         name, maker, date = ((board.read(f"{card}/{file}") or "").strip() for file in ("name", "manfid", "date"))
         parts.append(f"card {name} of manufacturer {maker}, made {date}")
@@ -170,7 +154,7 @@ def _address_change(board: Board) -> str:
 def _packages(board: Board) -> str:
     if not board.has("dpkg-query"):
         return "no dpkg"
-    listing = board.shell.run(["dpkg-query", "--show", "--showformat=${Package} ${db:Status-Status}\n"]).output
+    listing = process.logged(["dpkg-query", "--show", "--showformat=${Package} ${db:Status-Status}\n"]).stdout
     settled = (" installed", " not-installed", " config-files")
     return ", ".join(line for line in listing.splitlines() if not line.endswith(settled))
 
@@ -183,13 +167,13 @@ def _salt(board: Board) -> str:
     return "not installed"
 
 
-def _docker(board: Board) -> str:
-    info, error = api.docker_info(board)
-    if not info and board.has("dockerd"):
-        raise Failure(error)
-    if not info:
+def _docker(engine: Engine, board: Board) -> str:
+    if not engine.info and board.has("dockerd"):
+        raise Failure(engine.error)
+    if not engine.info:
         return "not installed"
-    return f"{info['ServerVersion']}, storage driver {info['Driver']}, swarm {info['Swarm']['LocalNodeState']}"
+    status = swarm_status(engine)
+    return f"{status.version}, storage driver {engine.info['Driver']}, swarm {status.state}"
 
 
 def _consul(board: Board) -> str:
@@ -199,10 +183,10 @@ def _consul(board: Board) -> str:
     restarts = units.count(container["RestartCount"], "restart")
     version = re.search(r":(\d+\.\d+\.\d+)(@|$)", container["Config"]["Image"])
     state = f"{version[1] if version else 'another image'}, {container['State']['Status']}, {restarts}"
-    leader, error = api.consul(board, "/v1/status/leader")
+    leader, error = consul.read_leader(board)
     if error:
         return f"{state}, no answer"
-    return f"{state}, leader {shown_address(leader.rpartition(':')[0])}" if leader else f"{state}, no leader"
+    return f"{state}, leader {shown_address(leader)}" if leader else f"{state}, no leader"
 
 
 def _formula(board: Board) -> str:
@@ -220,10 +204,10 @@ def _failed_units(board: Board) -> str:
     if not board.has("systemctl"):
         return ""
     patterns = [f"{unit}.*" for unit in (*journal.UNITS, *journal.WATCHED_UNITS)]
-    listing = board.shell.run(["systemctl", "list-units", "--failed", "--plain", "--no-legend", *patterns])
-    if listing.code:
-        raise Failure(listing.last)
-    return ", ".join(line.split()[0] for line in listing.output.splitlines())
+    listing = systemctl.query("list-units", "--failed", "--plain", "--no-legend", *patterns)
+    if listing.returncode:
+        raise Failure(listing.error)
+    return ", ".join(line.split()[0] for line in listing.stdout.splitlines())
 
 
 def _errors(board: Board) -> list[journal.JournalError]:

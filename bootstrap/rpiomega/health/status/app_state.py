@@ -1,10 +1,10 @@
-"""The state of a swarm service or an app. The findings of `status` and the dashboard's tiles both follow from it."""
+"""The state of an app, stack or service. The findings of `status` and the dashboard's tiles both follow from it."""
 
 from __future__ import annotations
 
 import enum
 
-from omega.apps.model.state import FAILING, STARTING, AppState
+from omega.apps.model.state import FAILING, RUNNING, STARTING, AppState
 from omega.cluster.services.service_states import Service
 from rpiomega.health.status import replication
 from rpiomega.health.status.view import ClusterView
@@ -22,7 +22,7 @@ class ServiceSymptom(enum.Enum):
 
 
 class State(enum.Enum):
-    """A service in one word. A stack has the first of these states that one of its services has."""
+    """An app or a service in one word. A stack has the first of these states that one of its services has."""
 
     DOWN = "Down"
     NOT_ANSWERING = "Not answering"
@@ -67,8 +67,39 @@ def _should_answer(cluster: ClusterView, name: str, service: Service) -> bool:
     return all(cluster.app_on(node.name, name).should_answer for node in cluster.nodes_of(service))
 
 
-def state_of(cluster: ClusterView, name: str, service: Service, app: AppState) -> State:
-    """Return the state of a service. `app`: what its node reports, if the service supervises an app; else empty."""
+def state_of(cluster: ClusterView, name: str) -> State:
+    """Return the state of an app, a stack or a single service, with or without a quorum."""
+    if services := services_of(cluster, name):
+        app = cluster.app_on(node_of(cluster, name), name)
+        states = [_state_of_service(cluster, key, service, app) for key, service in services.items()]
+        state = min(states, key=list(State).index)
+    elif node := node_of(cluster, name):  # without a quorum apps keep running, and their nodes still report them
+        state = _state_of_containers(cluster.app_on(node, name), Service(running=1, desired=1))
+    else:  # of a stack, the nodes report only that some containers run
+        state = State.DEGRADED if any(name in facts.memory for facts in cluster.facts.values()) else State.DOWN
+    is_unavailable = state in (State.DOWN, State.STARTING, State.NOT_ANSWERING)
+    return State.FAILING_OVER if is_unavailable and replication.forecast(cluster, name) else state
+
+
+def services_of(cluster: ClusterView, name: str) -> dict[str, Service]:
+    """Return the swarm's services of a stack, the supervisor of an app, or a single service."""
+    return {key: service for key, service in cluster.services.items() if (service.stack or key) == name}
+
+
+def node_of(cluster: ClusterView, name: str) -> str:
+    """Return the node that has an app's label, or else its supervisor or its version; "" if none is known."""
+    if service := cluster.services.get(name):
+        if not service.app_services:
+            return ""
+        # A remote node has no labels of data.
+        if nodes := [*filter(None, map(cluster.holder_of, service.data)), *cluster.nodes_of(service)]:
+            return nodes[0].name
+    copies = {node: facts.apps[name] for node, facts in cluster.facts.items() if name in facts.apps}
+    return max(copies, key=lambda node: copies[node].count_running(copies[node].services), default="")
+
+
+def _state_of_service(cluster: ClusterView, name: str, service: Service, app: AppState) -> State:
+    """`app`: what its node reports, if the service supervises an app; else empty."""
     symptoms = symptoms_of(cluster, name, service)
     if ServiceSymptom.AWAITS_MAINTENANCE in symptoms:
         return State.IN_MAINTENANCE
@@ -86,14 +117,18 @@ def state_of(cluster: ClusterView, name: str, service: Service, app: AppState) -
         return State.BUSY
     if symptoms & {ServiceSymptom.TOO_FEW_TASKS, ServiceSymptom.CRASH_LOOP}:
         return State.DEGRADED
-    return state_of_containers(app)
+    return _state_of_containers(app, service)
 
 
-def state_of_containers(app: AppState) -> State:
-    """Return the state of an app from its node's report alone, which needs no quorum."""
+def _state_of_containers(app: AppState, supervisor: Service) -> State:
+    """An app is only degraded while a service is stopped or fails that its URLs do not need."""
     states = {service.state for service in app.services.values()}
     if app.fault or states.intersection(FAILING):
-        return State.BUSY if app.is_busy else State.FAILING
+        if app.is_busy:
+            return State.BUSY
+        return State.DEGRADED if supervisor.answers else State.FAILING
     if STARTING in states:
         return State.STARTING
-    return State.STOPPED if app.is_stopped else State.RUNNING
+    if not app.is_stopped:
+        return State.RUNNING
+    return State.DEGRADED if RUNNING in states and not supervisor.silent else State.STOPPED

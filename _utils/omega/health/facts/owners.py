@@ -3,16 +3,33 @@
 from __future__ import annotations
 
 import re
-from typing import Any
+from dataclasses import dataclass
+from typing import Annotated, Any
 
 from omega.apps.model import naming
-from omega.health.top.model import APP, CLUSTER, CONTAINER, STACK, SYSTEM, Owner
 from omega.system import dockerd
+from omega.system.schema import Matches, Name
 
+# The kinds of owners. CONTAINER: one that rpiomega has not started. SYSTEM: any other program.
+APP, STACK, CONTAINER, CLUSTER, SYSTEM = "app", "stack", "container", "cluster", "system"
 Container = dict[str, Any]  # an entry of the Engine API's list of containers
 OWN_PREFIX = "rpiomega-"
 _UNIT_NAMES = {"init.scope": "systemd", "user.slice": "logins"}
 _CLUSTER_UNITS = re.compile(r"rpiomega-.*|salt-.*|docker|containerd|keepalived|prometheus.*|docker-registry")
+
+
+@dataclass(frozen=True)
+class Owner:
+    """
+    Who uses a resource.
+
+    :param name: of an app, a stack, a Compose project, a container or a systemd unit
+    :param service: of the app, stack or project; "" if the resource belongs to the whole
+    """
+
+    kind: Annotated[str, Matches("app|stack|container|cluster|system")] = SYSTEM
+    name: Name = ""
+    service: Name = ""
 
 
 def of_container(container: Container) -> Owner:
