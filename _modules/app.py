@@ -424,9 +424,8 @@ def serve():
     return True
 
 
-def _call_salt(function, arguments, local):
-    if not local:  # as with salt-call, the function gets the current pillar
-        __pillar__.update(execution.current_pillar(__opts__, __grains__))
+def _call_salt(function, arguments):
+    __pillar__.update(execution.current_pillar(__opts__, __grains__))  # as salt-call would
     return execution.call(__salt__, function, arguments)
 
 

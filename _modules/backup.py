@@ -9,12 +9,13 @@ from dataclasses import asdict, replace
 
 from salt.exceptions import CommandExecutionError
 
+from omega.agent import rpc
 from omega.apps.data import snapshots as checkpoint_snapshots
-from omega.backup import first_backup, history, inventory, plan_volumes, retention, save
+from omega.backup import calls, first_backup, retention
 from omega.backup import run as backup_run
 from omega.backup import settings as backup_settings
-from omega.backup.app_catalog import AppCatalog
-from omega.repository import catalog, restic
+from omega.backup.restore.calls import list_app_backups
+from omega.repository import restic
 from omega.repository.errors import disk_errors
 from omega.system import execution, layout
 from omega.system.errors import Failure
@@ -119,32 +120,8 @@ def plan(volumes=None):
 
         salt-call --local backup.plan
     """
-    with disk_errors("backup"):
-        dirs, settings, _ = _load_config()
-        backup_plan, client = backup_run.current_plan(dirs, settings)
-    if client is not None:
-        client.close()
-    if volumes:
-        names = volumes.split(",") if isinstance(volumes, str) else volumes
-        backup_plan = plan_volumes.select(backup_plan, names)
-    groups = [
-        {
-            "name": item.name,
-            "mode": item.mode,
-            "paths": [*item.paths],
-            "volumes": [volume.name for volume in item.volumes],
-            "containers": [container.name for container in item.containers],
-            "paused": save.paused_containers(item),
-            "from_snapshot": bool(save.replicated_app(item)),
-            "warnings": [*item.warnings],
-        }
-        for item in backup_plan.groups
-    ]
-    return {
-        "groups": groups,
-        "skipped": [asdict(item) for item in backup_plan.skipped],
-        "failed": [{"name": item.name, "message": item.message, "hint": item.hint} for item in backup_plan.failed],
-    }
+    names = volumes.split(",") if isinstance(volumes, str) and volumes else volumes or []
+    return asdict(calls.read_backup_plan(names, _dirs()))
 
 
 @execution.errors_of_node
@@ -162,17 +139,7 @@ def list_(volume=""):
 
         salt-call --local backup.list volume=db_data
     """
-    return [
-        {
-            "id": snapshot["short_id"],
-            "time": catalog.time_of(snapshot),
-            **{name: catalog.tag(snapshot, name) for name in ("group", "mode", "run")},
-            "paths": catalog.data_paths(snapshot),
-            "target": history.source(snapshot).target,
-        }
-        for snapshot in history.snapshots(_load_config()[2])
-        if not volume or catalog.has_volume(snapshot, str(volume))
-    ]
+    return [asdict(snapshot) for snapshot in calls.snapshots_in(_load_config()[2], str(volume or ""))]
 
 
 @execution.errors_of_node
@@ -191,10 +158,9 @@ def list_apps(names, source=""):
 
         salt-call --local backup.list_apps shop
     """
-    apps = AppCatalog()
     if not isinstance(names, list):
         names = str(names).split(",")
-    return {name: [asdict(backup) for backup in apps.backups(name, source)] for name in names}
+    return rpc.to_json(list_app_backups(names, source))
 
 
 @execution.errors_of_node
@@ -210,8 +176,7 @@ def acknowledge():
 
         salt-call --local backup.acknowledge
     """
-    with disk_errors("backup"):
-        return inventory.acknowledge(_dirs())
+    return calls.acknowledge_vanished(_dirs())
 
 
 @execution.errors_of_node

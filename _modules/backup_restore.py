@@ -3,26 +3,16 @@
 All functions work with ``salt-call --local``, without a Salt master.
 """
 
-import contextlib
-import os
 from dataclasses import asdict
 
-from omega.apps.data import file_access
 from omega.apps.model.trees import Tree
 from omega.apps.model.version import AppVersion
-from omega.apps.records.placement_history import newest_backup
-from omega.backup import history, settings
-from omega.backup.app_catalog import AppCatalog
+from omega.backup import settings
 from omega.backup.lock import run_lock
-from omega.backup.restore import app_copy, app_data, saved_media, staging
+from omega.backup.restore import calls
 from omega.backup.restore import drill as drills
-from omega.backup.restore import file as restore_file
-from omega.backup.restore import node as restore_node
-from omega.backup.restore import transfer as transfers
 from omega.backup.restore import volume as restore_volume
-from omega.backup.restore.common import RestoreOptions
-from omega.board.docker import engine
-from omega.repository import restic
+from omega.repository import catalog, restic
 from omega.system import execution
 
 __virtualname__ = "backup_restore"
@@ -30,6 +20,10 @@ __virtualname__ = "backup_restore"
 
 def __virtual__():
     return __virtualname__
+
+
+def _request(scope, at, dry_run, **fields):
+    return calls.RestoreRequest(scope, at=catalog.parse_time(at) or 0.0, dry_run=bool(dry_run), **fields)
 
 
 @execution.errors_of_node
@@ -52,11 +46,7 @@ def file(path, to=None, at=None, dry_run=False):
 
         salt-call --local backup_restore.file /home/pi/notes.txt at='2026-11-28 14:00'
     """
-    options = RestoreOptions(at, bool(dry_run))
-    with _optional_engine() as (client, _):  # without Docker, no container can be using the path
-        return restore_file.restore_file(
-            restic.node_repository(), str(path), options, to, settings.BackupDirs(), client
-        ).as_dict()
+    return calls.restore_file(_request("file", at, dry_run, path=str(path), to=to or ""))
 
 
 @execution.errors_of_node
@@ -79,9 +69,8 @@ def app_file(app, name, path="", to=None, at=None, dry_run=False, snapshots=()):
 
         salt-call --local backup_restore.app_file shop /srv/rpiomega-data/shop/project/config settings.yaml
     """
-    target = file_access.AppFile(str(app), str(name), str(path))
-    options = RestoreOptions(at, bool(dry_run), snapshots=tuple(snapshots))
-    return restore_file.restore_app_file(restic.node_repository(), target, options, to, settings.BackupDirs()).as_dict()
+    names = {"app": str(app), "name": str(name), "path": str(path), "to": to or ""}
+    return calls.restore_app_file(_request("app_file", at, dry_run, snapshots=list(snapshots), **names))
 
 
 @execution.errors_of_node
@@ -110,15 +99,10 @@ def volume(name, at=None, dry_run=False, force=False):
 
         salt-call --local backup_restore.volume db_data dry_run=True
     """
-    with _engine() as client:
-        named = (*restore_node.named_paths(settings.load()), os.path.normpath(str(name)))
-        options = RestoreOptions(at, bool(dry_run), bool(force), named)
-        report = restore_volume.restore_volume(
-            restic.node_repository(), client, str(name), options, settings.BackupDirs()
-        )
-    if report.stopped:
+    report = calls.restore_volume(_request("volume", at, dry_run, name=str(name), force=bool(force)))
+    if report["stopped"]:
         __context__["retcode"] = 1
-    return report.as_dict()
+    return report
 
 
 @execution.errors_of_node
@@ -146,12 +130,8 @@ def node(at=None, dry_run=False, force=False, only=(), skip=(), allowed=()):
 
         salt-call --local backup_restore.node dry_run=True
     """
-    options = RestoreOptions(at, bool(dry_run), bool(force))
-    repository = restic.node_repository()
-    with _optional_engine() as (client, problem):
-        report = restore_node.NodeRestore(
-            repository, client, settings.load(), options, settings.BackupDirs(), problem, only or (), skip, allowed
-        ).run()
+    request = _request("node", at, dry_run, force=bool(force), only=only or [], skip=skip, allowed=allowed)
+    report = calls.restore_node(request)
     if report["stopped"] or any(item["failed"] for item in report["left"]):
         __context__["retcode"] = 1
     return report
@@ -176,11 +156,7 @@ def transfer(app, snapshots, source, target, to, path=""):
 
         salt-call --local backup_restore.transfer shop '[ID]' rpiomega-2 disk rpiomega-3
     """
-    apps = AppCatalog()
-    origin = apps.repository(source, target)
-    _, data = _read_contents(apps, str(app), history.snapshots(origin, snapshots))
-    ids = {item.snapshot["id"] for item in data}
-    return transfers.transfer(origin, apps.repository(to, target), ids, {item.name for item in data}, path)
+    return calls.transfer(str(app), snapshots, source, target, to, path)
 
 
 @execution.errors_of_node
@@ -201,8 +177,7 @@ def app_contents(app, snapshots, source, target):
 
         salt-call --local backup_restore.app_contents shop '[ID]' rpiomega-2 disk
     """
-    apps = AppCatalog()
-    return _describe_contents(apps, str(app), history.snapshots(apps.repository(source, target), snapshots))
+    return asdict(calls.read_app_backup(str(app), snapshots, source, target))
 
 
 @execution.errors_of_node
@@ -221,27 +196,12 @@ def find_app(app, at=0, source=""):
 
         salt-call --local backup_restore.find_app shop
     """
-    apps = AppCatalog()
-    backups = apps.backups(str(app), source)
-    contents = None
-    if backup := newest_backup(backups, at):
-        contents = _describe_contents(apps, str(app), apps.snapshots_of(backup))
-    return {"backups": [asdict(item) for item in backups], "contents": contents}
-
-
-def _describe_contents(apps, app, snapshots):
-    writer, data = _read_contents(apps, app, snapshots)
-    trees = [asdict(tree) for tree in app_data.trees_of(app, data)]
-    return {"version": writer, "trees": trees, "media": saved_media.find(apps.version(app), data)}
-
-
-def _read_contents(apps, app, snapshots):
-    return app_data.read_contents(apps.version(app), apps.earlier_versions(app), snapshots)
+    return asdict(calls.find_app_backups(str(app), at, source))
 
 
 @execution.errors_of_node
 def stage(version, snapshots, trees, places, libraries=()):
-    """Write an app's data from a backup beside its live data. `rpiomega restore app` calls this before its release.
+    """Write an app's data from a backup beside its live data, as `rpiomega restore app` does first.
 
     :param version: the text of the version that will run on it
     :param snapshots: the IDs of the backup's snapshots in this node's repository
@@ -257,18 +217,13 @@ def stage(version, snapshots, trees, places, libraries=()):
 
         rpiomega restore app shop
     """
-    parsed = AppVersion.from_text(version)
-    found = history.snapshots(restic.node_repository(), snapshots)
-    trees = [Tree(**tree) for tree in trees]
-    with _engine() as client:
-        exclude = settings.load().exclude
-        staging.Staging(parsed, trees, places, client, settings.BackupDirs(), exclude, libraries).run(found)
+    calls.stage(AppVersion.from_text(version), snapshots, [Tree(**tree) for tree in trees], places, libraries)
     return True
 
 
 @execution.errors_of_node
 def start_copy(version, snapshots, timeout=300, dry_run=False):
-    """Start a sealed copy of an app from a backup, for an hour. `rpiomega try` calls this, and adds the route.
+    """Start a sealed copy of an app from a backup, for an hour, as `rpiomega try` does, but without a route.
 
     :param version: the text of the version to run. It has the app's secrets, so keep it off the command line
     :param snapshots: the IDs of the backup's snapshots
@@ -284,13 +239,7 @@ def start_copy(version, snapshots, timeout=300, dry_run=False):
 
         rpiomega try shop
     """
-    parsed = AppVersion.from_text(version)
-    data = app_data.find_data(parsed, history.snapshots(restic.node_repository(), snapshots))
-    planned = app_copy.AppCopy.plan(parsed, data)
-    if not dry_run:
-        with _engine() as client:
-            app_copy.start_trial(planned, client, settings.BackupDirs(), float(timeout))
-    return {"size": planned.size, "caveats": planned.caveats}
+    return asdict(calls.start_copy(AppVersion.from_text(version), snapshots, float(timeout), dry_run))
 
 
 @execution.errors_of_node
@@ -310,7 +259,7 @@ def finish():
     names = restore_volume.interrupted_restores(dirs)
     if not names:
         return []
-    with _engine() as client, run_lock(dirs):
+    with calls.open_engine() as client, run_lock(dirs):
         return [line for name in names for line in [restore_volume.finish(client, name, dirs)] if line]
 
 
@@ -331,25 +280,8 @@ def drill():
 
         salt-call --local backup_restore.drill
     """
-    with _optional_engine(timeout=1000) as (client, _):  # the checks that need Docker report its absence
+    with calls.optional_engine(timeout=1000) as (client, _):  # the checks that need Docker report its absence
         report = drills.Drill(restic.node_repository(), settings.BackupDirs(), client).run()
     if not report["ok"]:
         __context__["retcode"] = 1
     return report
-
-
-def _engine(timeout=300):
-    return contextlib.closing(engine.connect(settings.load().docker_url, timeout=timeout))
-
-
-@contextlib.contextmanager
-def _optional_engine(timeout=300):
-    """Yield (Docker client, ""), or (None, cause) if Docker does not respond."""
-    with contextlib.ExitStack() as stack:
-        try:
-            client = stack.enter_context(_engine(timeout))
-            problem = ""
-        except engine.EngineError as error:
-            client = None
-            problem = error.message
-        yield client, problem

@@ -46,7 +46,7 @@ STORIES = {
         "_utils/omega/backup/master_restore.py",
         "bootstrap/rpiomega/backup/restore_call.py",
         "bootstrap/*/backup/targets.py",
-        "_modules/cluster_restore.py",
+        "_utils/omega/master/recovery/calls.py",
         "_utils/omega/apps/run/recovery.py",
         "_utils/omega/cluster/consul/recover.py",
         "_utils/omega/cluster/swarm/recover.py",

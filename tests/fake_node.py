@@ -4,10 +4,13 @@ import json
 
 from omega.agent import rpc
 from omega.agent.call import Call
+from omega.agent.rpc_functions import IN_SALT_PYTHON
 from omega.agent.step import Step
 from omega.board.formula.site_files import SITE
 from rpiomega.remote.node import Node, Outcome, Outcomes, key_of
 from rpiomega.site import seen
+
+REAL_SEND = Node.send
 
 
 class FakeNode(Node):
@@ -17,7 +20,7 @@ class FakeNode(Node):
         exception to raise, or a function of (node, step or arguments) that returns one of these. A step without a
         result needs no entry.
 
-    `sent` lists the steps and the calls, a call as (function, arguments). `options` has the options of each call.
+    `sent` lists the steps and the jobs in Salt's Python, a job as (function, arguments). `options` has each job's.
     """
 
     def __init__(self, answers=None, remote=None, on_event=None):
@@ -27,7 +30,7 @@ class FakeNode(Node):
     def install(self, monkeypatch):
         """Answer for all nodes, which an answer can tell apart by `node.remote`; return self."""
         monkeypatch.setattr(Node, "steps", lambda node, *args, **kwargs: self._steps(node, *args, **kwargs))
-        monkeypatch.setattr(Node, "call", lambda node, /, *args, **kwargs: self._call(node, *args, **kwargs))
+        monkeypatch.setattr(Node, "run_job", lambda node, request, read_only=False: self._run_job(node, request))
         monkeypatch.setattr(Node, "send", FakeNode.send)
         return self
 
@@ -35,10 +38,12 @@ class FakeNode(Node):
         return self._steps(self, steps, dry_run)
 
     def send(self, request, read_only):
+        if request.function in IN_SALT_PYTHON:
+            return REAL_SEND(self, request, read_only)
         return rpc.to_json(self.step(Call(request, locks=False), read_only))
 
-    def call(self, /, *args, **kwargs):
-        return self._call(self, *args, **kwargs)
+    def run_job(self, request, read_only=False):
+        return self._run_job(self, request)
 
     def _steps(self, node, steps, dry_run=False):
         self.dry_runs.append(dry_run)
@@ -52,12 +57,13 @@ class FakeNode(Node):
             outcomes.append((step, answer if isinstance(answer, Outcome) else Outcome("ok", [], "", answer)))
         return Outcomes(outcomes)
 
-    def _call(self, node, function, arguments=None, /, *, local=False, detach=False, timeout=0, cleanup="", **keywords):
-        keywords.pop("read_only", None)  # only affects Ctrl-C
-        arguments = json.loads(json.dumps({**(arguments or {}), **keywords}))
+    def _run_job(self, node, request):
+        name, arguments = request.call.function, rpc.to_json(request.call.arguments)
+        function = rpc.find(name) if name in IN_SALT_PYTHON else name
         self.sent.append((function, arguments))
-        self.options.append({"local": local, "detach": detach, "timeout": timeout, "cleanup": cleanup})
-        return self._answer(node, function, arguments)
+        self.options.append({key: getattr(request, key) for key in ("local", "detach", "timeout", "cleanup")})
+        answer = self._answer(node, function, arguments)
+        return rpc.to_json(answer) if name in IN_SALT_PYTHON else answer
 
     def _answer(self, node, key, request):
         answer = self.answers[key]

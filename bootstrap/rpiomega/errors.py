@@ -40,7 +40,7 @@ class ChecksFailed(Failure):
 
 
 class CallError(ClassifiedFailure, NodeError):
-    """A Salt function that `Node.call` started did not return. Has `kind`, `message` and `hint`.
+    """A function that `Node.run_job` started did not return. Has `kind`, `message` and `hint`.
 
     `kind` is that of the Failure which the function raised (``failed`` if it has none), or ``unknown_function``,
     ``invalid_arguments``, ``crashed`` (any other exception), ``timeout``, ``killed``, ``rebooted``, ``no_salt``, or

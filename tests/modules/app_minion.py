@@ -10,11 +10,12 @@ import runpy
 import subprocess
 import sys
 import types
-from dataclasses import asdict
+from typing import Any
 
 from omega.apps.model import naming
 from omega.apps.model.trees import Tree
 from omega.apps.records.placement_history import AppBackup
+from omega.backup.restore import calls
 
 BACKUP = "/var/lib/backup"  # a copy of an app's folder on pi1 stands in for its backup
 
@@ -32,12 +33,12 @@ class Minions:
         return json.loads(input())
 
 
-def find_backup(app, at, source):
+def find_backup(app: str, at: float, source: str):
     backup = AppBackup("pi1", "pi1", "disk", os.path.getmtime(BACKUP), [BACKUP], 1, [])
-    return {"backups": [asdict(backup)], "contents": {"version": "", "trees": [asdict(Tree(naming.folder_of(app)))]}}
+    return calls.FoundBackups([backup], calls.BackupContents("", [Tree(naming.folder_of(app))]))
 
 
-def stage_backup(places, **_):
+def stage_backup(version: Any, snapshots: Any, trees: Any, places: Any, libraries: Any):
     (place,) = places.values()
     subprocess.run(["cp", "-aT", BACKUP, place], check=True)
 
@@ -53,10 +54,9 @@ def main():
     # As on a real minion, this pillar is older than the edit that has enabled the backups.
     old_pillar = {"rpiomega": {**job["pillar"]["rpiomega"], "backup": {}}}
     dunders = {"__opts__": {"id": job["id"]}, "__grains__": {}, "__pillar__": old_pillar, "__context__": context}
-    dunders["__salt__"] = {
-        "backup_restore.find_app": find_backup,
-        "backup_restore.stage": stage_backup,
-    }
+    if job["function"] == "serve":  # the master needs the real signatures
+        calls.find_app_backups = find_backup
+        calls.stage = stage_backup
     module = runpy.run_path(os.path.join(os.path.dirname(__file__), "app.py"), dunders)
     try:
         result = module[job["function"]](*job["args"], **job["kwargs"])

@@ -4,9 +4,9 @@ import contextlib
 import time
 from dataclasses import asdict, dataclass
 
+from omega.agent import rpc
 from omega.apps.model import naming
 from omega.apps.model.trees import Tree
-from omega.apps.model.version import AppVersion
 from omega.apps.records import record_store, supervisor_service
 from omega.apps.records.placement_history import AppBackup, newest_backup
 from omega.apps.run import runtime
@@ -19,7 +19,6 @@ from rpiomega.errors import CallError, NodeError
 from rpiomega.remote.node import Node
 
 COMMIT = {"event": "progress", "what": "updating the record", "commit": True}
-CALL_OPTIONS = ("local", "detach", "timeout", "cleanup", "read_only")
 
 
 def add_video_before_the_stop(patch, host, folder):
@@ -34,29 +33,23 @@ def add_video_before_the_stop(patch, host, folder):
 
 
 class Salt:
-    """A stand-in for `Node.call`. It creates the supervisor's service without routes or a lock, unless it `refuses`."""
+    """A stand-in for `Node.run_job`. It creates a supervisor without routes or a lock, unless it `refuses`."""
 
     def __init__(self, site):
         self.site = site
         self.refuses = False
 
     def install(self, patch):
-        functions = {
-            "swarm.deploy_stack": self._deploy_stack,
-            "swarm.remove_stack": self._remove_stack,
-            "backup.plan": self.site.backups.plan,
-            "backup.list_apps": self.site.backups.list_apps,
-            "backup_restore.app_contents": self.site.backups.contents,
-            "backup_restore.find_app": self.site.backups.find,
-            "backup_restore.stage": self.site.backups.stage,
-        }
+        salt_functions = {"swarm.deploy_stack": self._deploy_stack, "swarm.remove_stack": self._remove_stack}
 
-        def call(node, function, arguments=None, /, **keywords):
-            for option in CALL_OPTIONS:
-                keywords.pop(option, None)
-            return functions[function](node, **(arguments or {}), **keywords)
+        def run_job(node, request, read_only=False):
+            call = request.call
+            if call.function in salt_functions:
+                return salt_functions[call.function](node, **call.arguments)
+            function = getattr(self.site.backups, call.function.rpartition(".")[2])
+            return rpc.to_json(function(node, **rpc.decode_arguments(call)))
 
-        patch.setattr(Node, "call", call)
+        patch.setattr(Node, "run_job", run_job)
 
     def _deploy_stack(self, node, name, record, test=False, wait=True):
         if self.refuses:
@@ -99,7 +92,7 @@ class Snapshot:
 
 
 class Backups:
-    """A stand-in for the backup unit and `backup_restore`, with `cp`.
+    """A stand-in for the backup unit and `omega.backup.restore.calls`, with `cp`.
 
     :ivar failure: what goes wrong: "backup", "restore", "part of the restore", or ""
     """
@@ -112,7 +105,7 @@ class Backups:
     def install(self, patch):
         patch.setattr(runs, "run", lambda session, row, job, results: self.back_up(row.name))
 
-    def plan(self, node, volumes):
+    def read_backup_plan(self, node, volumes):
         return {"groups": [], "skipped": [], "failed": []}
 
     def back_up(self, node):
@@ -122,7 +115,7 @@ class Backups:
         self.site[node].run(f"cp -a {layout.APP_DATA}/ {snapshot.folder}")
         self.snapshots.append(snapshot)
 
-    def list_apps(self, node, names, source):
+    def list_app_backups(self, node, names, source):
         (app,) = names
         backups = [
             AppBackup(item.node, item.node, "disk", item.time, [item.folder], 1, [])
@@ -131,27 +124,26 @@ class Backups:
         ]
         return {app: [asdict(backup) for backup in backups]}
 
-    def contents(self, node, app, snapshots, source, target):
+    def read_app_backup(self, node, app, snapshots, source, target):
         saved = self.site[source].path(f"{snapshots[0]}/{app}")
         return {"version": runtime.read_data_state(str(saved)).version, "trees": [asdict(Tree(naming.folder_of(app)))]}
 
-    def find(self, node, app, at, source):
-        listed = self.list_apps(node, [app], source)[app]
+    def find_app_backups(self, node, app, at, source):
+        listed = self.list_app_backups(node, [app], source)[app]
         backup = newest_backup([AppBackup(**item) for item in listed], at)
-        contents = backup and self.contents(node, app, backup.snapshots, backup.repository, backup.target)
+        contents = backup and self.read_app_backup(node, app, backup.snapshots, backup.repository, backup.target)
         return {"backups": listed, "contents": contents}
 
-    def stage(self, node, version, snapshots, trees, places):
+    def stage(self, node, version, snapshots, trees, places, libraries):
         host = self.site[node.remote.name]
-        app = AppVersion.from_text(version).name
+        app = version.name
         if self.failure == "restore":
             raise CallError("failed", "the stand-in's bucket does not respond", "")
         for tree in trees:
-            place = places[tree["path"]]
-            inside = tree["path"].removeprefix(trees[0]["path"])
+            place = places[tree.path]
+            inside = tree.path.removeprefix(trees[0].path)
             host.run(f"rm -rf {place}; mkdir -p $(dirname {place}); cp -a {snapshots[0]}/{app}{inside} {place}")
-            for name in tree["excluded"]:
+            for name in tree.excluded:
                 host.run(f"rm -rf {place}/{name}")
         if self.failure == "part of the restore":
             raise CallError("damaged", "the stand-in's backup is damaged", "")
-        return True

@@ -23,7 +23,7 @@ from omega.plans.cluster import Cluster, SiteFacts
 from omega.plans.facts import read_app_record
 from omega.plans.remove import plan_removal
 from omega.plans.rollback import RollbackRequest, gather_rollback, plan_rollback, read_versions
-from omega.plans.transport import User
+from omega.plans.transport import SaltCall, User
 from omega.plans.update import UpdateOptions, gather_app, plan_update
 from omega.system import files, service_data
 from omega.system.errors import Failure
@@ -158,11 +158,13 @@ def execute(world, command, between_calls):
     try:
         with world.workstation.entered():
             if options.words[:2] == ["backup", "first"]:  # no command: systemd starts it
-                for report in cluster.call_salt(options.words[2], "backup.run_requested", {}).values():
+                for report in cluster.transport.call_salt(
+                    options.words[2], SaltCall("backup.run_requested", {})
+                ).values():
                     command.say(report["message"])
                 return
             if options.words[0] == "backup":
-                command.say(cluster.call_salt(options.words[2], "backup.run", {})["message"])
+                command.say(cluster.transport.call_salt(options.words[2], SaltCall("backup.run", {}))["message"])
                 return
             if options.words[0] == "import":
                 _import(cluster, command, options, world.listed)

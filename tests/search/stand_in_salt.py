@@ -1,4 +1,4 @@
-"""STAND-IN for SSH, for Salt's loader, and for a manager's transaction. The Salt modules for backups are real."""
+"""STAND-IN for SSH, for Salt's loader, and for a manager's transaction. The Salt module `backup` is real."""
 
 import contextlib
 import functools
@@ -20,15 +20,12 @@ from tests.search.machines import CHECKOUT
 
 @functools.cache
 def salt_functions():
-    """Return the functions of the modules for backups, by their names in Salt."""
-    functions = {}
-    for name in ("backup", "backup_restore"):
-        spec = importlib.util.spec_from_file_location(f"search_{name}", CHECKOUT / f"_modules/{name}.py")
-        module = importlib.util.module_from_spec(spec)
-        vars(module).update(__opts__={"id": "node"}, __context__={})
-        spec.loader.exec_module(module)
-        functions |= {f"{name}.{key}": value for key, value in vars(module).items()}
-    return functions
+    """Return the functions of the module `backup`, by their names in Salt."""
+    spec = importlib.util.spec_from_file_location("search_backup", CHECKOUT / "_modules/backup.py")
+    module = importlib.util.module_from_spec(spec)
+    vars(module).update(__opts__={"id": "node"}, __context__={})
+    spec.loader.exec_module(module)
+    return {f"backup.{key}": value for key, value in vars(module).items()}
 
 
 class WorldTransport(Transport):

@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import copy
 import functools
-from dataclasses import asdict, dataclass, field
+from dataclasses import dataclass, field
 
 from omega.apps.data.kept import KeptData
 from omega.apps.data.model import ASIDE, COPY, INCOMING, RESTORE, UPDATE, Checkpoint, Proposal
@@ -29,6 +29,7 @@ from omega.apps.run.preflight import NodeReport
 from omega.apps.run.release import Activation
 from omega.apps.run.replicas import Replicas
 from omega.apps.run.urls import Answer
+from omega.backup.restore.calls import BackupContents, FoundBackups
 from omega.plans.cluster import Cluster, SiteFacts
 from omega.plans.transport import User
 from omega.system import service_data
@@ -298,10 +299,6 @@ class SimulatedCluster(Cluster):
 
     def read_replicas(self):
         return self.replicas
-
-    def call_salt(self, node, function, arguments, **options):
-        name = function.replace(".", "_")
-        return self._perform(node, name, lambda: getattr(self, name)(self.nodes[node], **arguments))
 
     def read_records(self):
         return {APP: self.record} if self.record else {}
@@ -601,26 +598,26 @@ class SimulatedCluster(Cluster):
 
     # -- Salt's functions; the ID of a snapshot is its index in `backups` ----------------------------------
 
-    def backup_list_apps(self, master, names, source):
+    def calls_list_app_backups(self, master, names, source):
         listed = [
             AppBackup(node.name, node.name, "disk", 100.0 * (index + 1), [str(index)], 1, [])
             for index, node in enumerate(self.backups)
         ]
-        return {APP: [asdict(backup) for backup in listed if source in ("", backup.node)]}
+        return {APP: [backup for backup in listed if source in ("", backup.node)]}
 
-    def backup_restore_app_contents(self, master, snapshots, **_):
+    def calls_read_app_backup(self, master, app, snapshots, source, target):
         backup = self.backups[int(snapshots[0])]
-        return {"version": backup.installed.id, "trees": [{"path": path} for path in backup.data]}
+        return BackupContents(backup.installed.id, [Tree(path) for path in backup.data])
 
-    def backup_restore_find_app(self, master, app, at, source):
-        listed = self.backup_list_apps(master, [app], source)[app]
-        backup = newest_backup([AppBackup(**item) for item in listed], at)
-        return {"backups": listed, "contents": backup and self.backup_restore_app_contents(master, backup.snapshots)}
+    def calls_find_app_backups(self, master, app, at, source):
+        listed = self.calls_list_app_backups(master, [app], source)[app]
+        backup = newest_backup(listed, at)
+        return FoundBackups(listed, backup and self.calls_read_app_backup(master, app, backup.snapshots, "", ""))
 
-    def backup_restore_transfer(self, master, snapshots, **_):
+    def calls_transfer(self, master, app, snapshots, source, target, to, path):
         return snapshots
 
-    def backup_restore_stage(self, node, version, snapshots, trees, places):
-        assert "hunter2" not in version
+    def calls_stage(self, node, version, snapshots, trees, places, libraries):
+        assert "hunter2" not in version.to_text()
         assert places == node.incoming.places(node.incoming.trees)
         node.staged = {path: list(self.backups[int(snapshots[0])].data[path]) for path in places}

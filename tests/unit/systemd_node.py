@@ -256,7 +256,7 @@ class SystemdNode:
 
 
 class SaltNode(SystemdNode):
-    """A node with a real salt-call that has the formula's modules, and with systemd-run."""
+    """A node with a real salt-call that has the formula's modules, with Salt's Python, and with systemd-run."""
 
     def start(self):
         super().start()
@@ -267,6 +267,10 @@ class SaltNode(SystemdNode):
         shutil.copytree(ROOT / "_modules", self.modules)
         (folder / "local/bin").mkdir(parents=True)
         self.install("salt-call", f"{sys.executable} -P {Path(sys.executable).parent / 'salt-call'}")
+        (folder / "opt/rpiomega/salt/bin").mkdir(parents=True)
+        self.install("python", sys.executable)
+        (folder / "local/bin/python").rename(folder / "opt/rpiomega/salt/bin/python")
+        self.inside("mount", "-t", "overlay", "overlay", "-o", f"lowerdir={folder}/opt:/opt", "/opt")
         self.install("systemd-run", f"{folder}/real-run --user")
         shutil.copy("/usr/bin/systemd-run", folder / "real-run")
         self.inside("mount", "--bind", str(folder / "local"), "/usr/local")

@@ -1,15 +1,18 @@
-"""How a job runs a listed function (`omega.agent.rpc`), alone or between steps."""
+"""How a job runs a listed function (`omega.agent.rpc`), alone, between steps, or for a `SaltJob`."""
 
 from __future__ import annotations
 
 import inspect
+import traceback
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, TypeVar, cast, overload
 
 from omega.agent import rpc
 from omega.agent.board import Board
+from omega.agent.job import BUG_HINT
 from omega.agent.step import Result, Step
+from omega.system import errors, job
 
 if TYPE_CHECKING:
     from typing import Concatenate, ParamSpec
@@ -66,3 +69,19 @@ class Call(Step[Result]):
 
 def _takes_board(function: Callable[..., Any]) -> bool:
     return "board" in inspect.signature(function).parameters
+
+
+def main(request: dict[str, Any]) -> int:
+    """Run the `rpc.Request` of a `SaltJob`, and append its `result` or `failed` event to the job's event file."""
+    caller = job.Caller()
+    caller.report({"event": "serving"})
+    try:
+        caller.report({"event": "result", "value": rpc.execute(rpc.Request(**request), caller)})
+    except errors.Failure as error:
+        message = errors.line(error.message, subject=error.subject)
+        caller.report({"event": "failed", "kind": error.kind, "message": message, "hint": error.hint})
+    except Exception as error:  # noqa: BLE001 - a defect must reach the log with its place
+        caller.report({"event": "log", "text": traceback.format_exc()})
+        message = f"{type(error).__name__}: {error}"
+        caller.report({"event": "failed", "kind": "crashed", "message": message, "hint": BUG_HINT})
+    return 0

@@ -38,6 +38,7 @@ IDLE_TIMEOUT = 60  # seconds
 BUG_HINT = "this is a bug in rpiomega: to report it, attach the file that `rpiomega doctor --report` writes"
 # A job with one of these keys takes over the standard streams: the module's `main` gets the key's value.
 PIPES = {
+    "call": "omega.agent.call",
     "pipe": "omega.apps.migrate.pipe",
     "files": "omega.apps.data.file_pipe",
     "export": "omega.apps.migrate.export_pipe",

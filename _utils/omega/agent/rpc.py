@@ -14,7 +14,7 @@ from collections.abc import Callable
 from dataclasses import asdict, dataclass, field
 from typing import Any, get_type_hints
 
-from omega.agent.rpc_functions import FUNCTIONS
+from omega.agent.rpc_functions import FUNCTIONS, IN_SALT_PYTHON
 from omega.system import job, schema
 from omega.system.errors import Failure
 
@@ -35,7 +35,7 @@ class Request:
 
 def find(name: str) -> Callable[..., Any]:
     """Import and return the function with this full name. Raise Failure if it is not listed."""
-    if name not in FUNCTIONS:
+    if name not in FUNCTIONS + IN_SALT_PYTHON:
         raise Failure(f"{name} is not listed in omega.agent.rpc_functions", "rpiomega apply")
     module, _, attribute = name.rpartition(".")
     function: Callable[..., Any] = getattr(importlib.import_module(module), attribute)

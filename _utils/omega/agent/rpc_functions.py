@@ -1,9 +1,8 @@
 """
 The functions that `omega.agent.rpc` runs for another machine. A node refuses all others.
-
-The workstation's agent contains their modules, so these run on Python 3.9 with only the standard library.
 """
 
+# The agent runs these itself: on Python 3.9, with only the standard library.
 FUNCTIONS = (
     "omega.apps.address.claims.probe",
     "omega.apps.data.kept.add_missing",
@@ -158,4 +157,24 @@ FUNCTIONS = (
     "omega.master.recovery.rebuild.stop_app",
     "omega.repository.backup_requests.add",
     "omega.system.small_files.read",
+)
+
+# These may use the Docker SDK, py-consul and Salt's other dependencies, but no pillar: see `omega.agent.salt_call`.
+IN_SALT_PYTHON = (
+    "omega.backup.calls.acknowledge_vanished",
+    "omega.backup.calls.list_snapshots",
+    "omega.backup.calls.read_backup_plan",
+    "omega.backup.restore.calls.find_app_backups",
+    "omega.backup.restore.calls.list_app_backups",
+    "omega.backup.restore.calls.read_app_backup",
+    "omega.backup.restore.calls.restore_app_file",
+    "omega.backup.restore.calls.restore_file",
+    "omega.backup.restore.calls.restore_node",
+    "omega.backup.restore.calls.restore_volume",
+    "omega.backup.restore.calls.stage",
+    "omega.backup.restore.calls.start_copy",
+    "omega.backup.restore.calls.transfer",
+    "omega.master.recovery.calls.discard_swarm",
+    "omega.master.recovery.calls.restore_consul",
+    "omega.master.recovery.calls.restore_swarm",
 )

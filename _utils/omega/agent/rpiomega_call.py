@@ -34,7 +34,7 @@ def serve(**published: Any) -> bool:
     folder = os.environ["RPIOMEGA_JOB"]
     _append(json.dumps({"event": "serving"}))
     with open(os.path.join(folder, "request"), encoding="utf-8") as file:
-        request = json.load(file)
+        request = json.load(file)["call"]
     try:
         line = json.dumps(_call(request["function"], request["arguments"], published), default=str)
     except Exception as error:  # noqa: BLE001 - every error is reported to the workstation

@@ -1,13 +1,16 @@
-"""The board's side of `Node.call`: run one Salt function as a job, and forward its events.
+"""Runs one function in Salt's Python as a job, and forwards its events.
+
+For a Salt function the job starts salt-call, and `rpiomega_call` serves the request. For a function of
+`rpc_functions.IN_SALT_PYTHON` it starts only the interpreter, on the agent's code, and `omega.agent.call` serves it.
 
 A job is a folder ``/run/rpiomega/jobs/ID/`` that only root can read:
 
 - ``request``: the `SaltRequest` as JSON. No argument is on a command line, where Salt would parse it as YAML.
 - ``events``: JSON lines. The function appends `progress`, `waiting` and `note` (`omega.system.job`),
-  `rpiomega_call.serve` appends `serving` and then `result` or `failed`, and the script appends `exit`. A state run adds
+  the serving module appends `serving` and then `result` or `failed`, and the script appends `exit`. A state run adds
   `state` and `state_failed`.
 - ``caller``: locked while the workstation is connected; a detached job has no such file.
-- ``run``, ``modules/``, ``output``: the script that starts salt-call, the serving module, and what salt-call printed.
+- ``run``, ``output``: the script that starts the program, and what that printed.
 
 The folder is removed when the workstation has acknowledged the result, or by another call a day after the job's end.
 """
@@ -22,33 +25,34 @@ import math
 import os
 import pkgutil
 import shlex
+import shutil
 import subprocess
-import threading
+import sys
 import time
 from collections.abc import Iterator
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import IO, Any, Optional
 
-from omega.agent.errors import Cancelled
-from omega.agent.shell import ENVIRONMENT, Shell, ShellResult
+from omega.agent import rpc
+from omega.agent.rpc_functions import IN_SALT_PYTHON
 from omega.agent.step import Diff, Step
-from omega.system import files
+from omega.system import files, layout, process, systemctl
+from omega.system.errors import Cancelled, Failure
 from omega.system.polling import REPORT_INTERVAL
-from omega.system.process import NOT_STARTED, TIMED_OUT
 
 JOBS = "/run/rpiomega/jobs"
-VERSION = 1  # of the job folder's format; a call does not reattach to a job of another version
+VERSION = 2  # of the job folder's format; a call does not reattach to a job of another version
 RETENTION = 86400  # seconds that a result is kept for a workstation that has disconnected
 POLL_INTERVAL = 0.2  # seconds between two reads of the event file
 POLLS_PER_PROBE = 10  # asking systemd whether the job still runs costs a process
 ACKNOWLEDGE_TIMEOUT = 60.0
-# The leading newline ends a line that a killed process left incomplete. `events` is opened first: when salt-call exits,
-# its folder may be half removed, and a new file would keep it in place.
+# The leading newline ends a line that a killed process left incomplete. `events` is opened first: when the program
+# exits, its folder may be half removed, and a new file would keep it in place.
 SCRIPT = """\
 cd /
 exec 3>>{folder}/events
-env {environment} timeout --kill-after=30 {timeout} {salt_call} </dev/null >{folder}/output 2>&1 3>&-
+env {environment} timeout --kill-after=30 {timeout} {program} <{folder}/request >{folder}/output 2>&1 3>&-
 printf '\\n{{"event": "exit", "code": %d}}\\n' $? >&3
 """
 SIGNALLED = 128  # timeout(1) exits with a higher code if a signal has ended the program
@@ -57,14 +61,16 @@ RETRY_HINT = "run the same command again"
 
 @dataclass(frozen=True)
 class SaltRequest:
-    """A call of a Salt function; `Node.call` describes the fields."""
+    """A function with its arguments, and how to run it; `Node.call` describes the options.
 
-    function: str
-    arguments: dict[str, Any] = field(repr=False)
-    local: bool
-    detach: bool
-    timeout: float
-    cleanup: str
+    :param cleanup: with `detach`, a Salt function to run with ``--local`` after the job, also if the job was killed
+    """
+
+    call: rpc.Request  # under this key, `omega.agent.job` passes it to `omega.agent.call.main`
+    local: bool = False
+    detach: bool = False
+    timeout: float = 0
+    cleanup: str = ""
     version: int = VERSION
 
 
@@ -106,7 +112,7 @@ class SaltJob(Step[None]):
     offset: int = 0
 
     def check(self) -> Diff:
-        return Diff([f"call {self.request.function}"])
+        return Diff([f"call {self.request.call.function}"])
 
     def apply(self) -> None:
         self._caller = contextlib.ExitStack()
@@ -151,18 +157,16 @@ class SaltJob(Step[None]):
     def _start(self, folder: Path) -> None:
         request = self.request
         folder.mkdir(mode=0o700)
-        (folder / "modules").mkdir()
-        (folder / "modules/rpiomega_call.py").write_bytes(pkgutil.get_data("omega.agent", "rpiomega_call.py") or b"")
         for name, text in {"events": "", "request": self._request_text(), "run": self._script(folder)}.items():
             (folder / name).touch(0o600)
             (folder / name).write_text(text, encoding="utf-8")
         script = ["/bin/sh", str(folder / "run")]
         if request.detach:
-            options = ["--quiet", "--collect", f"--unit={_unit(folder)}", f"--description=rpiomega: {request.function}"]
-            options.append("--property=Nice=10")
+            options = [f"--unit={_unit(folder)}", "--property=Nice=10"]
+            options.append(f"--description=rpiomega: {request.call.function}")
             if request.cleanup:
                 options.append(f"--property=ExecStopPost=/usr/bin/env salt-call --local {request.cleanup}")
-            self.board.shell.must(["systemd-run", *options, *script], "see `journalctl -e` on the node", finish=True)
+            process.must(systemctl.transient(script, *options), "see `journalctl -e` on the node", finish=True)
         else:
             # The kernel releases this lock also if this process is killed.
             fcntl.flock(self._caller.enter_context((folder / "caller").open("w")), fcntl.LOCK_EX)
@@ -170,14 +174,13 @@ class SaltJob(Step[None]):
             self._process = subprocess.Popen(script, stdin=null, stdout=null, stderr=null, start_new_session=True)
 
     def _script(self, folder: Path) -> str:
-        salt_call = ["salt-call", "--log-level=quiet", "--out=txt", f"--module-dirs={folder}"]
-        if self.request.local:
-            salt_call.append("--local")
-        environment = {**ENVIRONMENT, "RPIOMEGA_JOB": folder}
+        is_listed = self.request.call.function in IN_SALT_PYTHON
+        program = _prepare_agent(folder) if is_listed else _prepare_salt_call(folder, self.request.local)
+        environment = {**process.ENVIRONMENT, "RPIOMEGA_JOB": folder}
         return SCRIPT.format(
             environment=shlex.join(f"{name}={value}" for name, value in environment.items()),
             timeout=self.request.timeout,
-            salt_call=shlex.join([*salt_call, "rpiomega_call.serve"]),
+            program=shlex.join(program),
             folder=shlex.quote(str(folder)),
         )
 
@@ -186,7 +189,9 @@ class SaltJob(Step[None]):
         try:
             file = (folder / "events").open("rb")
         except FileNotFoundError:
-            return _failed("rebooted", f"the node was rebooted before {self.request.function} had ended", RETRY_HINT)
+            return _failed(
+                "rebooted", f"the node was rebooted before {self.request.call.function} had ended", RETRY_HINT
+            )
         with file:
             file.seek(self.offset)
             report_at = time.monotonic() + REPORT_INTERVAL
@@ -220,20 +225,20 @@ class SaltJob(Step[None]):
         return self._process.poll() is None if self._process else _unit_runs(folder)
 
     def _exited(self, folder: Path, code: int) -> CallResult:
-        """Return the failure of a salt-call that has exited without a result."""
-        function = self.request.function
-        if code == TIMED_OUT:
+        """Return the failure of a program that has exited without a result."""
+        function = self.request.call.function
+        if code == process.TIMED_OUT:
             return _failed("timeout", f"{function} did not end within {self.request.timeout:g} s", RETRY_HINT)
-        if code == NOT_STARTED:
+        if code == process.NOT_STARTED:
             return _failed("no_salt", "Salt is not installed on this board", "run `rpiomega bootstrap`")
         if code > SIGNALLED:
             return self._killed()
-        output = ShellResult(code, files.read(str(folder / "output")) or "").last
+        output = process.last_line(files.read(str(folder / "output")) or "")
         return _failed("no_result", f"{function} ended without a result: {output}", "run `rpiomega doctor`")
 
     def _killed(self) -> CallResult:
         hint = f"look for a lack of memory in `journalctl -e` on the node, then {RETRY_HINT}"
-        return _failed("killed", f"{self.request.function} was killed", hint)
+        return _failed("killed", f"{self.request.call.function} was killed", hint)
 
     def _acknowledged(self) -> bool:
         """Wait for the workstation to acknowledge the result: a write to a broken connection succeeds, too."""
@@ -242,6 +247,27 @@ class SaltJob(Step[None]):
             if self.board.cancelled.is_set() or time.monotonic() > deadline:
                 return False
         return True
+
+
+def _prepare_salt_call(folder: Path, local: bool) -> list[str]:
+    """Put the serving module into a job's folder, and return the command that loads it."""
+    (folder / "modules").mkdir()
+    (folder / "modules/rpiomega_call.py").write_bytes(pkgutil.get_data("omega.agent", "rpiomega_call.py") or b"")
+    options = ["--log-level=quiet", "--out=txt", f"--module-dirs={folder}"]
+    if local:
+        options.append("--local")
+    return ["salt-call", *options, "rpiomega_call.serve"]
+
+
+def _prepare_agent(folder: Path) -> list[str]:
+    """Return the command that starts this agent's code in Salt's Python."""
+    code = sys.path[0]
+    if os.path.isfile(code):  # the uploaded zipapp, which is deleted when the connection ends
+        code = shutil.copy(code, str(folder))
+    python = f"{layout.SALT_VENV}/bin/python"
+    if not os.path.exists(python):
+        python = layout.SALT_ONEDIR_PYTHON
+    return [python, "-X", "utf8", "-I", code]
 
 
 def _failed(kind: str, message: str, hint: str) -> CallResult:
@@ -265,8 +291,10 @@ def _unit(folder: Path) -> str:
 
 def _unit_runs(folder: Path) -> bool:
     """Return whether a detached job runs. While systemd does not answer (it is being upgraded), assume so."""
-    unlogged = Shell(lambda line: None, threading.Event())
-    return unlogged.run(["systemctl", "is-active", _unit(folder)]).last not in ("inactive", "failed", "unknown")
+    try:
+        return systemctl.query("is-active", _unit(folder)).stdout.strip() not in ("inactive", "failed", "unknown")
+    except Failure:
+        return True
 
 
 def _prune(jobs: Path) -> None:

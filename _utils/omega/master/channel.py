@@ -40,7 +40,7 @@ MAX_MESSAGE = 8 << 20  # bytes
 MAX_STATUS = 500  # characters
 CHUNK = 1 << 16  # bytes
 _WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
-SaltCaller = Callable[[str, dict[str, Any], bool], Any]  # takes a function, its arguments and `local`; raises Failure
+SaltCaller = Callable[[str, dict[str, Any]], Any]  # takes a function and its arguments; raises Failure
 
 
 @dataclass(frozen=True)
@@ -51,7 +51,6 @@ class Command:
     salt: Optional[rpc.Request] = None
     copy: Optional[rsync.CopyPass] = None
     role: str = ""
-    local: bool = False  # the Salt function needs no pillar
 
 
 @dataclass(frozen=True)
@@ -209,7 +208,7 @@ def _execute(
         if command.request:
             return Reply(result=rpc.execute(command.request, caller))
         if command.salt:
-            return Reply(result=call_salt(command.salt.function, command.salt.arguments, command.local))
+            return Reply(result=call_salt(command.salt.function, command.salt.arguments))
         if command.copy:
             _copy(command.role, command.copy, connect())
     except Failure as error:

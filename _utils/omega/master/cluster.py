@@ -153,7 +153,7 @@ class TlsTransport(Transport):
 
     def call_salt(self, node: str, call: SaltCall) -> Any:
         node_channel = self._channel(node)
-        node_channel.send(Command(salt=rpc.Request(call.function, dict(call.arguments)), local=call.local))
+        node_channel.send(Command(salt=rpc.Request(call.function, dict(call.arguments))))
         return node_channel.result(call.on_commit)
 
     def copy(self, source: str, target: str, copy_pass: CopyPass) -> int:

@@ -3,46 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import asdict, dataclass, field
-from typing import Any
 
 from omega.apps.model.trees import Tree
 from omega.apps.model.version import AppVersion
 from omega.apps.records.placement_history import AppBackup, newest_backup
+from omega.backup.restore import calls
+from omega.backup.restore.calls import BackupContents
 from omega.plans.cluster import Cluster
-from omega.system import rfc3339, schema, units
+from omega.system import rfc3339, units
 from omega.system.errors import Refused
 
 
-@dataclass(frozen=True)
-class BackupContents:
-    """
-    What a backup has of the data of an app's current version, and of the version that wrote it.
-
-    :param version: the ID of the latter, which is untrusted
-    :param trees: with the paths as the versions write them, the app's folder first; an external volume has its name as
-        its path. They exclude what no snapshot or dump of the backup has
-    :param media: those of the mounts, written in the same way, whose files in the backup look like a library
-    """
-
-    version: str
-    trees: list[Tree]
-    media: list[str] = field(default_factory=list)
-
-
-@dataclass(frozen=True)
-class _FoundBackups:
-    """The answer of `backup_restore.find_app`."""
-
-    backups: list[AppBackup]
-    contents: Any
-
-
 def list_all(cluster: Cluster, apps: Collection[str], source: str = "") -> dict[str, list[AppBackup]]:
-    """Return the backups of each app, oldest first. `source`: as for `backup.list_apps`. Raise Failure."""
-    arguments = {"names": list(apps), "source": source}
-    listed = cluster.call_salt(cluster.site.master, "backup.list_apps", arguments, read_only=True, local=True)
-    return dict(_decode(cluster, dict[str, list[AppBackup]], listed))
+    """Return the backups of each app, oldest first. `source`: as for `AppCatalog.backups`. Raise Failure."""
+    return cluster.query(cluster.site.master, calls.list_app_backups, list(apps), source)
 
 
 def find(cluster: Cluster, app: str, at: float, source: str = "") -> AppBackup:
@@ -51,11 +25,10 @@ def find(cluster: Cluster, app: str, at: float, source: str = "") -> AppBackup:
 
 
 def find_with_contents(cluster: Cluster, app: str, at: float, source: str) -> tuple[AppBackup, BackupContents]:
-    """Return the results of `find` and `read_contents`, for which the master starts Salt and lists only once."""
-    arguments = {"app": app, "at": at, "source": source}
-    answer = cluster.call_salt(cluster.site.master, "backup_restore.find_app", arguments, read_only=True, local=True)
-    found: _FoundBackups = _decode(cluster, _FoundBackups, answer)
-    return _choose(found.backups, app, at, source), _decode(cluster, BackupContents, found.contents)
+    """Return the results of `find` and `read_contents`, for which the master lists the repositories only once."""
+    found = cluster.query(cluster.site.master, calls.find_app_backups, app, at, source)
+    backup = _choose(found.backups, app, at, source)
+    return backup, found.contents or read_contents(cluster, app, backup)
 
 
 def _choose(backups: list[AppBackup], app: str, at: float, source: str) -> AppBackup:
@@ -80,10 +53,8 @@ def describe(app: str, backup: AppBackup) -> list[str]:
 
 def read_contents(cluster: Cluster, app: str, backup: AppBackup) -> BackupContents:
     """Return what a backup has, without changing anything. Raise Failure if it is unreadable or damaged."""
-    function = "backup_restore.app_contents"
-    answer = cluster.call_salt(cluster.site.master, function, _arguments(app, backup), read_only=True, local=True)
-    contents: BackupContents = _decode(cluster, BackupContents, answer)
-    return contents
+    master = cluster.site.master
+    return cluster.query(master, calls.read_app_backup, app, backup.snapshots, backup.repository, backup.target)
 
 
 def provide(cluster: Cluster, app: str, backup: AppBackup, node: str, path: str = "") -> list[str]:
@@ -96,9 +67,8 @@ def provide(cluster: Cluster, app: str, backup: AppBackup, node: str, path: str 
     if backup.repository == node:
         return backup.snapshots
     cluster.warn(f"copying from the backups of {backup.node} to those of {node}")
-    arguments = {**_arguments(app, backup), "to": node, "path": path}
-    copies = cluster.call_salt(cluster.site.master, "backup_restore.transfer", arguments, local=True, detach=True)
-    return list(_decode(cluster, list[str], copies))
+    master = cluster.site.master
+    return cluster.call(master, calls.transfer, app, backup.snapshots, backup.repository, backup.target, node, path)
 
 
 def stage(
@@ -119,24 +89,4 @@ def stage(
     :param libraries: the paths of those trees of which the node needs only the files that it lacks
     :raises Failure: the backup is damaged, or does not fit; another call continues the download
     """
-    arguments: dict[str, Any] = {
-        "version": version.without_settings().to_text(),
-        "snapshots": snapshots,
-        "trees": [asdict(tree) for tree in trees],
-        "places": places,
-    }
-    if libraries:
-        arguments["libraries"] = list(libraries)
-    cluster.call_salt(node, "backup_restore.stage", arguments, local=True, detach=True)
-
-
-def _arguments(app: str, backup: AppBackup) -> dict[str, Any]:
-    return {"app": app, "snapshots": backup.snapshots, "source": backup.repository, "target": backup.target}
-
-
-def _decode(cluster: Cluster, kind: Any, answer: Any) -> Any:
-    try:
-        return schema.decode(kind, answer, "backups")
-    except ValueError as error:
-        hint = "run `rpiomega apply` in case its modules are outdated"
-        raise Refused("invalid_answer", f"invalid answer: {error}", hint, cluster.site.master) from None
+    cluster.call(node, calls.stage, version.without_settings(), snapshots, trees, places, list(libraries))

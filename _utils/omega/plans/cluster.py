@@ -132,26 +132,13 @@ class Cluster:
                 results[node] = decode_answer(node, function, answer)
         return results
 
-    def call_salt(
-        self,
-        node: str,
-        function: str,
-        arguments: Mapping[str, Any],
-        *,
-        read_only: bool = False,
-        local: bool = False,
-        detach: bool = False,
-    ) -> Any:
-        """Return the unvalidated result of a Salt function on a node. `SaltCall` describes the arguments."""
-        return self.transport.call_salt(node, SaltCall(function, arguments, read_only, local, detach))
-
     def copy(self, source: str, target: str, copy_pass: CopyPass) -> int:
         """Call `Transport.copy`."""
         return self.transport.copy(source, target, copy_pass)
 
     def describe_backup(self, node: str, volumes: list[str]) -> list[str]:
         """Return lines that say how a node's backups treat these volume names and bind mounts."""
-        lines = backup_summary.read(self.transport, node, volumes)
+        lines = backup_summary.read(self, node, volumes)
         return lines + backup_summary.same_disk_warnings(self.site, node, volumes)
 
     # -- where the apps are --------------------------------------------------------------------------------
@@ -252,7 +239,8 @@ class Cluster:
 
     def preview_removal(self, name: str) -> dict[str, Any]:
         """Return what `swarm.remove_stack` would do. Raise Failure (``not_found``)."""
-        return self.call_salt(self.manager, "swarm.remove_stack", {"name": name, "test": True}, read_only=True)
+        call = SaltCall("swarm.remove_stack", {"name": name, "test": True}, read_only=True)
+        return self.transport.call_salt(self.manager, call)
 
     def remove_stack(self, name: str, timeout: int) -> None:
         """Have a manager remove the record and the Swarm services of an app or stack, within `timeout` seconds."""

@@ -25,21 +25,15 @@ if TYPE_CHECKING:
 @dataclass(frozen=True)
 class SaltCall:
     """
-    A call of a Salt function. Its arguments may be secret.
+    A call of a Salt function that reads the pillar. Its arguments may be secret.
 
     :param read_only: the function changes nothing, so Ctrl-C does not wait for it
-    :param local: it needs neither the master nor a pillar
-    :param detach: it continues if the caller disconnects
-    :param timeout: seconds after which the transport may end it; 0: never
     :param on_commit: saves the record when a manager's transaction asks for that; see `omega.stacks.deployed`
     """
 
     function: str
     arguments: Mapping[str, Any] = field(repr=False)
     read_only: bool = False
-    local: bool = False
-    detach: bool = False
-    timeout: float = 0
     on_commit: Callable[[], object] | None = None
 
 

@@ -22,6 +22,7 @@ UPGRADE_JOURNAL = "/var/lib/rpiomega/upgrade/journal.json"
 AGENT_CACHE = "/run/rpiomega-agent"  # one folder for each version of `omega.agent`
 LIBRARY = "/usr/local/lib/rpiomega"  # consul.programs in salt/rpiomega/defaults.yaml; see omega.board.formula.library
 SALT_VENV = "/opt/rpiomega/salt"  # if Salt was installed with pip
+SALT_ONEDIR_PYTHON = "/opt/saltstack/salt/bin/python3"  # if it was installed from its packages
 APP_DATA = "/srv/rpiomega-data"  # these three have a directory for each app
 APP_VERSIONS = "/var/lib/rpiomega/apps"
 ORIGINALS = "/var/lib/rpiomega/originals"  # also on other Docker hosts; see omega.apps.migrate.originals

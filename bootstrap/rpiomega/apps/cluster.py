@@ -120,14 +120,8 @@ class SshTransport(Transport):
                 connection.on_event(event)
 
         with self._waiting(node, call.function):
-            return Node(connection.remote, on_event, connection.wait).call(
-                call.function,
-                call.arguments,
-                read_only=call.read_only,
-                local=call.local,
-                detach=call.detach,
-                timeout=call.timeout,
-            )
+            manager = Node(connection.remote, on_event, connection.wait)
+            return manager.call(call.function, call.arguments, read_only=call.read_only)
 
     def copy(self, source: str, target: str, copy_pass: CopyPass) -> int:
         with (

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from omega.apps.model import naming
 from omega.apps.model.version import AppVersion
@@ -11,6 +11,7 @@ from omega.apps.records.placement_history import AppBackup
 from omega.apps.records.record_store import AppRecord
 from omega.apps.run import url_probe
 from omega.apps.sealed import copies, definition, route
+from omega.backup.restore.calls import start_copy
 from omega.plans import backups, endpoints, gate
 from omega.plans.base import Plan
 from omega.plans.facts import read_images, with_declared_volumes
@@ -19,16 +20,7 @@ from omega.system import units
 from rpiomega.apps import records
 from rpiomega.apps.cluster import SshCluster
 from rpiomega.errors import BadInput, Refused, on_interrupt
-from rpiomega.remote import boundary
 from rpiomega.remote.session import Session
-
-
-@dataclass(frozen=True)
-class CopyReport:
-    """The result of `backup_restore.start_copy`."""
-
-    size: int
-    caveats: list[str]
 
 
 def start(session: Session, app: str, at: float, update: bool, timeout: int, allow: tuple[str, ...] = ()) -> None:
@@ -59,10 +51,8 @@ def start(session: Session, app: str, at: float, update: bool, timeout: int, all
     version = _newest_version(cluster, record) if update else _writer(cluster, record, backup, allow)
     if not session.dry_run:
         _end(cluster, record)
-    arguments = {"version": version.to_text(), "snapshots": snapshots, "timeout": timeout, "dry_run": session.dry_run}
     with on_interrupt(f"A copy that has begun is removed after an hour, or by `rpiomega try {app} --stop`."):
-        answer = cluster.call_salt(record.node, "backup_restore.start_copy", arguments, local=True, detach=True)
-    report = boundary.decode(CopyReport, answer, "start_copy")
+        report = cluster.call(record.node, start_copy, version, snapshots, timeout, session.dry_run)
     if session.dry_run:
         session.say(f"would restore {units.size(report.size)}", planned)
         return

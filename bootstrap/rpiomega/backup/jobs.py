@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Annotated, Any
+from typing import Any
 
 from omega.backup.backup_secrets import BackupSecrets
 from omega.backup.disk import replace_disk_logins
@@ -11,25 +11,18 @@ from omega.backup.jobs import read_backup_state
 from omega.backup.status import BackupState
 from omega.cluster.membership import read_membership
 from omega.repository.generations import EXPOSED, key_path
-from omega.system.schema import Keys, Timestamp
 from rpiomega.backup import phrase, runs, target_findings
 from rpiomega.backup.account import Account, AdminKey
 from rpiomega.backup.findings import check
 from rpiomega.backup.init import BackupSetup
 from rpiomega.errors import NodeError, is_silent
 from rpiomega.output.finding import Finding, ordered
-from rpiomega.remote import boundary
 from rpiomega.remote.bulk import Bulk, Row
 from rpiomega.remote.managers import NodeDown, connect_unless_down
 from rpiomega.remote.node import Node
 from rpiomega.remote.session import Session
 from rpiomega.remote.states import apply_on_node, apply_states
 from rpiomega.site import Site
-
-LIST_TIMEOUT = 900.0  # seconds
-Snapshot = Annotated[
-    dict[str, Any], Keys({"id": str, "time": Timestamp, "group": str, "mode": str, "run": str}, target=str)
-]
 
 
 def init(session: Session, admin_key: AdminKey | None, **options: bool) -> list[str] | None:
@@ -164,34 +157,6 @@ def status(session: Session, names: list[str]) -> tuple[dict[str, BackupState], 
     offline = [name for name, error in errors.items() if is_silent(error)]
     findings += target_findings.check(session.site, states, offline)
     return states, ordered(findings)
-
-
-def acknowledge(session: Session, names: list[str]) -> int:
-    """Acknowledge the vanished snapshots of nodes, and return their number. Raise NodesFailed."""
-    session.require_backups()
-    counts: list[int] = []
-
-    def call(row: Row) -> None:
-        answer = session.node(row.name, row).call("backup.acknowledge", local=True)
-        counts.append(boundary.decode(int, answer, "backup.acknowledge"))
-
-    session.run(names, call, quiet=True).check()
-    return sum(counts)
-
-
-def list_snapshots(session: Session, names: list[str], volume: str) -> tuple[dict[str, list[dict[str, Any]]], Bulk]:
-    """Return the snapshots of each reachable node (see `backup.list`), and the Bulk, for the caller to check."""
-    session.require_backups()
-    listed: dict[str, list[dict[str, Any]]] = {}
-
-    def query(row: Row) -> None:
-        node = session.node(row.name, row)
-        # Detached, so that Ctrl-C does not wait for a slow repository.
-        snapshots = node.call("backup.list", {"volume": volume}, local=True, detach=True, timeout=LIST_TIMEOUT)
-        listed[row.name] = boundary.decode(list[Snapshot], snapshots, "backup.list")
-
-    bulk = session.run(names, query, quiet=True)
-    return {name: listed[name] for name in names if name in listed}, bulk
 
 
 def errors_of_backup(session: Session, nodes: list[str]) -> dict[str, str]:

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import time
-from dataclasses import dataclass, field
-from typing import Annotated, Any
+from typing import Any
 
+from omega.agent import rpc
+from omega.agent.salt_call import SaltRequest
+from omega.backup.restore import calls
+from omega.backup.restore.calls import RestoreRequest
 from omega.cluster.services.service_states import RestartService
+from omega.master.recovery import calls as cluster_calls
 from omega.system import rfc3339
-from omega.system.schema import Keys, Name, Timestamp
 from rpiomega.errors import BadInput, CallError, NodeError
 from rpiomega.output.report import count, local, printable, size
 from rpiomega.remote import boundary, reach
@@ -18,54 +21,19 @@ from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import SshError
 
 START_TIMEOUT = 300  # seconds until a service runs again
-# Functions of `cluster_restore`. They need the pillar, and so the master; the other restores work without it.
-CLUSTER_PARTS = ("consul", "swarm", "new_swarm")
-# The parts of the report of `backup_restore` that the workstation reads. A manager restarts the services in `stopped`.
-NotRestored = Annotated[dict[str, Any], Keys({"name": str, "why": str, "hint": str, "failed": bool})]
-Report = Annotated[
-    dict[str, Any],
-    Keys(
-        {"what": str, "snapshot": str, "time": Timestamp, "files": int, "bytes": int, "actions": list[str]},
-        left=list[NotRestored],
-        in_use=list[str],
-        stopped=list[Name],
-        hint=str,
-    ),
-]
+FUNCTIONS = {  # by `RestoreRequest.scope`
+    "file": calls.restore_file,
+    "app_file": calls.restore_app_file,
+    "volume": calls.restore_volume,
+    "node": calls.restore_node,
+    "consul": cluster_calls.restore_consul,
+    "swarm": cluster_calls.restore_swarm,
+    "new_swarm": cluster_calls.discard_swarm,
+}
 
 
 class BackupNotFound(NodeError):
     """No backup contains the requested data."""
-
-
-@dataclass(frozen=True)
-class RestoreRequest:
-    """A restore. All fields but `scope` are the arguments of the Salt function, under the same names.
-
-    :param scope: ``file``, ``app_file``, ``volume`` or ``node`` (in `backup_restore`), or one of CLUSTER_PARTS
-    :param path: of the file; for an app, relative to its mount
-    :param name: of the volume, or the source of that mount
-    :param to: restore the file into this folder instead of its original location
-    :param at: use the newest snapshot up to this time, in seconds since 1970; 0: the newest
-    :param only: the folders and volumes of a node that failed in an earlier restore; empty: all
-    :param app: the app that has the file
-    :param snapshots: the IDs of that app's backup; see `omega.plans.backups`
-    :param skip: the folders and volumes that a node does not get back, because other nodes have their apps
-    :param allowed: the paths that a node's apps and stacks may write; it gets them back also in a system location
-    """
-
-    scope: str
-    path: str = ""
-    name: str = ""
-    to: str = ""
-    at: float = 0.0
-    dry_run: bool = False
-    force: bool = False
-    only: list[str] = field(default_factory=list)
-    app: str = ""
-    snapshots: list[str] = field(default_factory=list)
-    skip: list[str] = field(default_factory=list)
-    allowed: list[str] = field(default_factory=list)
 
 
 def remaining(restored: dict[str, Any], at: float = 0.0) -> RestoreRequest | None:
@@ -108,7 +76,7 @@ def parse_time(text: str, now: float | None = None) -> float:
 
 
 def run(session: Session, row: Row, request: RestoreRequest) -> dict[str, Any]:
-    """Run or preview a restore, restart the services that it stopped, and return the report of `backup_restore`.
+    """Run or preview a restore, restart the services that it stopped, and return its report.
 
     :raises BadInput: an argument is invalid
     :raises NodeError: the restore failed
@@ -142,22 +110,21 @@ def _restart_service(session: Session, row: Row, service: str) -> str:
 
 
 def call(node: Node, request: RestoreRequest) -> dict[str, Any]:
-    """Call the Salt function of a restore and return its report.
+    """Run a restore on a node, and return its report.
 
     :raises BadInput, BackupNotFound, CallError: the restore failed
     """
-    local = request.scope not in CLUSTER_PARTS
-    function = f"{'backup_restore' if local else 'cluster_restore'}.{request.scope}"
-    arguments = {name: value for name, value in vars(request).items() if value and name != "scope"}
+    function = FUNCTIONS[request.scope]
+    cleanup = "" if request.dry_run else "backup_restore.finish"
     try:
-        report = node.call(function, arguments, local=local, detach=True, cleanup="backup_restore.finish")
+        report = node.run_job(SaltRequest(rpc.Request.of(function, request), local=True, detach=True, cleanup=cleanup))
     except CallError as error:
         if error.kind == "bad_request":
             raise BadInput(error.message, error.hint) from None
         if error.kind == "not_found":
             raise BackupNotFound(error.message, error.hint) from None
         raise
-    return dict(boundary.decode(Report, report, function) if local else report)
+    return dict(boundary.decode(rpc.result_type(function), report, function.__name__))
 
 
 def refusal(request: RestoreRequest, preview: dict[str, Any]) -> NodeError | None:

@@ -18,6 +18,7 @@ from rpiomega.apps.cluster import SshCluster
 from rpiomega.backup import jobs as backups
 from rpiomega.backup import kit_commands, master_archive, render, retired_repositories, target_findings
 from rpiomega.backup.account import AdminKey
+from rpiomega.backup.snapshots import acknowledge_snapshots, list_snapshots
 from rpiomega.commands import options
 from rpiomega.errors import BadInput, ChecksFailed, on_interrupt
 from rpiomega.output import report
@@ -112,7 +113,7 @@ def status(session: Session, nodes: tuple[str, ...]) -> None:
 @options.pass_session
 def acknowledge(session: Session, nodes: tuple[str, ...]) -> None:
     """End the finding and the alert about snapshots that have vanished."""
-    number = backups.acknowledge(session, session.select_backed_up(nodes))
+    number = acknowledge_snapshots(session, session.select_backed_up(nodes))
     session.say(f"acknowledged the loss of {report.count(number, 'snapshot')}")
 
 
@@ -131,7 +132,7 @@ def list_(session: Session, nodes: tuple[str, ...], volume: str, app: str) -> No
         _list_app(session, app)
         return
     names = session.select_backed_up(nodes)
-    snapshots, bulk = backups.list_snapshots(session, names, volume)
+    snapshots, bulk = list_snapshots(session, names, volume)
     if session.as_json:
         options.print_json(snapshots)
     else:

@@ -12,6 +12,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, overload
 from omega.agent import rpc
 from omega.agent.board import Board
 from omega.agent.call import Call
+from omega.agent.rpc_functions import IN_SALT_PYTHON
 from omega.agent.salt_call import CallResult, SaltJob, SaltRequest
 from omega.agent.step import Step
 from omega.system import mask
@@ -29,6 +30,7 @@ MAX_RECONNECTS = 5  # in a row, without progress in between
 QUERY_TIMEOUT = 300.0  # of a dry run
 JOB_TIMEOUT = 12 * 3600.0
 CALL_TIMEOUT = 7 * 86400.0  # of a call without a timeout, such as a restore
+READ_TIMEOUT = 3600.0  # until a query in Salt's Python is killed; it may have to read a repository over a slow line
 
 
 @dataclass(frozen=True)
@@ -115,8 +117,8 @@ class Node:
     def query(self, function: Callable[P, Result], /, *args: P.args, **kwargs: P.kwargs) -> Result: ...
 
     def query(self, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-        """Return the validated result of a listed function that changes nothing. It runs as a dry run of `steps`."""
-        return self.step(Call.of(function, *args, **kwargs), dry_run=True)
+        """Return the validated result of a listed function that changes nothing. Ctrl-C does not wait for it."""
+        return self._result_of(Call.of(function, *args, **kwargs), read_only=True)
 
     @overload
     def invoke(
@@ -127,11 +129,24 @@ class Node:
     def invoke(self, function: Callable[P, Result], /, *args: P.args, **kwargs: P.kwargs) -> Result: ...
 
     def invoke(self, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-        """Like `query`, for a function that makes changes or takes long. It does not get the board's lock."""
-        return self.step(replace(Call.of(function, *args, **kwargs), locks=False))
+        """Like `query`, for a function that makes changes or takes long. It does not get the board's lock.
+
+        A function of IN_SALT_PYTHON is detached, and raises CallError, as `call` describes.
+        """
+        return self._result_of(replace(Call.of(function, *args, **kwargs), locks=False), read_only=False)
+
+    def _result_of(self, call: Call[Any], read_only: bool) -> Any:
+        if call.request.function not in IN_SALT_PYTHON:
+            return self.step(call, dry_run=read_only)
+        value = self.send(call.request, read_only)
+        with self._attributed():
+            return decode(call.result_type(), value, call.step_name)
 
     def send(self, request: rpc.Request, read_only: bool) -> Any:
         """Like `query` or `invoke`, but return the untrusted JSON value, which a `Cluster` validates."""
+        if request.function in IN_SALT_PYTHON:
+            timeout = READ_TIMEOUT if read_only else 0
+            return self.run_job(SaltRequest(request, local=True, detach=not read_only, timeout=timeout), read_only)
         with self._attributed():
             return self._run([Call(request, locks=False)], read_only)[0]["data"]
 
@@ -151,11 +166,10 @@ class Node:
         local: bool = False,
         detach: bool = False,
         timeout: float = 0,
-        cleanup: str = "",
         read_only: bool = False,
         **keywords: Any,
     ) -> Any:
-        """Call a Salt execution function on this node, in one SSH job.
+        """Call a Salt function that runs states or reads the pillar. Starting Salt takes seconds on a board.
 
         The function reports `progress` and `note` events through `omega.system.job`. Its arguments and its return value
         are in no event, log or job cache.
@@ -167,20 +181,21 @@ class Node:
             reconnects by itself, and an identical call reattaches while the unit runs. Otherwise
             `omega.system.job.disconnected` tells the function, and after Ctrl-C the call waits until it returns.
         :param timeout: seconds until the function is killed; 0: no limit
-        :param cleanup: with `detach`, a function to run with ``--local`` after the job, also if the job was killed
         :param read_only: the function changes nothing, so after Ctrl-C the call does not wait for it
         :param keywords: the function's arguments, as JSON values
         :return: the function's return value as JSON, whatever ``retcode`` it has set. It is untrusted input: pass
             that of a worker to `rpiomega.remote.boundary.decode`.
         :raises CallError: the function did not return
         """
-        if cleanup and not detach:
-            raise ValueError("cleanup needs detach=True")
-        request = SaltRequest(function, {**(arguments or {}), **keywords}, local, detach, timeout, cleanup)
+        call = rpc.Request(function, {**(arguments or {}), **keywords})
+        return self.run_job(SaltRequest(call, local, detach, timeout), read_only)
+
+    def run_job(self, request: SaltRequest, read_only: bool = False) -> Any:
+        """Run a job in Salt's Python, and return its untrusted result. Raise CallError."""
         job = _Job(self.remote, request, read_only)
-        self.on_event({"event": "start", "step": function})
+        self.on_event({"event": "start", "step": job.name})
         with self._attributed():
-            result = self._reconnecting(job.run, job.timeout) if detach else job.run(self.on_event)
+            result = self._reconnecting(job.run, job.timeout) if request.detach else job.run(self.on_event)
             if result.failure:
                 raise CallError(result.failure.kind, result.failure.message, result.failure.hint)
         return result.value
@@ -223,6 +238,8 @@ class _Job:
     """The workstation's state of one call, which outlives a connection."""
 
     def __init__(self, remote: Remote, request: SaltRequest, read_only: bool):
+        function = request.call.function
+        self.name = function.rpartition(".")[2] if function in IN_SALT_PYTHON else function
         self.timeout = request.timeout + QUERY_TIMEOUT if request.timeout else CALL_TIMEOUT
         self._remote = remote
         self._read_only = read_only
@@ -243,12 +260,12 @@ class _Job:
             if self._result is None:
                 raise
         if self._result is None:
-            raise invalid(f"no result of {self._step.request.function}")
+            raise invalid(f"no result of {self.name}")
         return self._result
 
     def _handle(self, event: Event, on_event: Callable[[Event], None]) -> None:
         kind = event["event"]
-        function = self._step.request.function
+        function = self.name
         if kind == "job":
             self._step = replace(self._step, job_id=event["id"], started=True)
             if event.get("attached"):

@@ -65,13 +65,13 @@ STEPS = {
     "wait_for_services": "waiting for the services",
     # Backups
     "backup": "backup",
-    "backup.list": "listing the backups",
-    "backup.plan": "checking what the backups will include",
     "backup_kit": "recording the check of the recovery kit",
-    "backup_restore.find_app": "finding the backup",
-    "backup_restore.stage": "restoring",
     "backup_secrets": "keys of the backups",
     "drill": "restore drill",
+    "find_app_backups": "finding the backup",
+    "list_snapshots": "listing the backups",
+    "read_backup_plan": "checking what the backups will include",
+    "stage": "restoring",
     "usb_disk": "mounting the USB disk",
     # Inspection
     "probe_ports": "testing the ports",

@@ -171,7 +171,8 @@ class Recovery:
 
         :raises BackupNotFound: no backup contains the component
         """
-        result = self._restore(row, restore_call.RestoreRequest(component, at=self.at))
+        others = {node.name: node.address for node in self.session.site.managers if node.name != row.name}
+        result = self._restore(row, restore_call.RestoreRequest(component, at=self.at, managers=others))
         self.lost += [f"{item['name']}: {item['why']}; next: {item['hint']}" for item in result["left"]]
 
     def _has_data(self, name: str) -> bool:

@@ -7,6 +7,8 @@ import pytest
 import yaml
 from app_project import Project
 
+from omega.agent import rpc
+from omega.backup.restore.calls import RestoreRequest, restore_app_file
 from rpiomega import paths
 from rpiomega.errors import NodeError
 from rpiomega.remote.node import Node
@@ -104,14 +106,15 @@ def test_restore_file_asks_the_apps_node_for_the_path_in_its_mount(site, app, mo
     """test_backup_restore_file.py has the restore itself."""
     calls = []
 
-    def call(node, function, arguments, **_options):
-        calls.append((node.remote.name, function, arguments))
+    def run_job(node, request):
+        calls.append((node.remote.name, rpc.find(request.call.function), rpc.decode_arguments(request.call)))
         return {"what": "log", "snapshot": "stand-in", "time": 0, "files": 1, "bytes": 1, "actions": []}
 
-    monkeypatch.setattr(Node, "call", call)
+    monkeypatch.setattr(Node, "run_job", run_job)
     site.rpiomega("restore", "file", "docs:/data/log", "--yes")
     site.rpiomega("restore", "file", "unknown:/data/log", "--yes", code=2)
-    assert calls == [("pi1", "backup_restore.app_file", {"app": "docs", "name": app.volume, "path": "log"})]
+    request = RestoreRequest("app_file", app="docs", name=app.volume, path="log")
+    assert calls == [("pi1", restore_app_file, {"request": request})]
 
 
 def test_config_hides_secrets_unless_asked(app):

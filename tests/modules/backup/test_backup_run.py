@@ -492,15 +492,14 @@ def test_an_unknown_group_is_refused_with_its_name(bare):
 # -- the module ---------------------------------------------------------------------------------------------
 
 
-def test_deploy_says_paused_only_of_what_the_backup_pauses(node, load_modules):
+def test_deploy_says_paused_only_of_what_the_backup_pauses(node):
     volumes = {mode: node.volume() for mode in ("pause", "hot", "no")}
     for mode, volume in volumes.items():
         node.container(volumes=[volume], labels={"rpiomega.backup": mode})
     node.write_settings()
-    salt = load_modules(**{"backup.settings_dir": node.dirs.settings, "backup.state_dir": node.dirs.state})
-    transport = SimpleNamespace(call_salt=lambda _node, call: salt[call.function](**call.arguments))
+    cluster = SimpleNamespace(query=lambda _node, function, volumes: function(volumes, node.dirs))
     for mode, volume in volumes.items():
-        (line,) = backup_summary.read(transport, "pi1", [volume.name])
+        (line,) = backup_summary.read(cluster, "pi1", [volume.name])
         assert volume.name in line
         assert ("paused" in line) == (mode == "pause")
 

@@ -8,7 +8,7 @@ import shutil
 import stat
 import sys
 import tempfile
-from dataclasses import replace
+from dataclasses import asdict, replace
 from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import Mock
@@ -32,8 +32,9 @@ from omega.backup.restore.node import NodeRestore
 from omega.backup.restore.staging import Staging
 from omega.backup.restore.volume import restore_volume
 from omega.plans import backups
+from omega.plans.cluster import Cluster
 from omega.repository import catalog, restic
-from omega.system import files, layout
+from omega.system import files, job, layout
 from omega.system.errors import Refused
 
 bare = backup_site.bare
@@ -316,28 +317,28 @@ def test_a_run_saves_nothing_of_an_app_whose_data_is_arriving(shop, monkeypatch)
     assert [catalog.group_of(snapshot) for snapshot in shop.node.snapshots()] == ["files"]
 
 
-def test_a_plan_reads_transfers_and_stages_a_backup_through_the_salt_functions(shop, tmp_path, monkeypatch):
+def test_a_plan_reads_transfers_and_stages_a_backup(shop, tmp_path, monkeypatch):
     shop.back_up()
     new = backup_site.Node(tmp_path / "new", None).init()
     repositories = {"a": shop.node.repository, "b": new.repository}
     apps = Mock(version=lambda app: shop.version, earlier_versions=lambda app: {})
     apps.repository = lambda name, target: repositories[name]
-    monkeypatch.setattr("omega.backup.app_catalog.AppCatalog", lambda: apps)
+    monkeypatch.setattr("omega.backup.restore.calls.AppCatalog", lambda: apps)
     monkeypatch.setattr("omega.repository.restic.node_repository", lambda: new.repository)
     monkeypatch.setattr("omega.backup.settings.load", lambda: shop.node.settings)
     monkeypatch.setattr("omega.backup.settings.BackupDirs", lambda: new.dirs)
     module = runpy.run_path(str(backup_site.ROOT / "_modules/backup_restore.py"), {"__opts__": {"id": "b"}})
 
-    def call_salt(node, function, arguments, **options):
-        return rpc.to_json(module[function.removeprefix("backup_restore.")](**rpc.to_json(arguments)))
-
-    cluster = Mock(call_salt=call_salt)
+    transport = Mock(send=lambda node, request, read_only: rpc.execute(request, job.Caller()))
+    cluster = Cluster(Mock(), transport, Mock())
     backup = AppBackup("a", "a", "disk", 1.0, [snapshot["id"] for snapshot in shop.snapshots], 1, [])
     contents = backups.read_contents(cluster, "shop", backup)
     assert contents.version == shop.version.id
     apps.backups = lambda app, source: [backup, replace(backup, time=3.0, snapshots=[])]
     apps.snapshots_of = lambda chosen: [item for item in shop.snapshots if item["id"] in chosen.snapshots]
     assert backups.find_with_contents(cluster, "shop", 2.0, "") == (backup, contents)
+    assert module["find_app"]("shop", 2.0)["contents"] == asdict(contents)
+    assert module["app_contents"]("shop", backup.snapshots, "a", "disk") == asdict(contents)
     with pytest.raises(Refused, match="oldest backup"):
         backups.find_with_contents(cluster, "shop", 0.5, "")
     ids = backups.provide(cluster, "shop", backup, "b")

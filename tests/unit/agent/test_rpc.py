@@ -12,14 +12,16 @@ import pytest
 from simulated_apps import SimulatedCluster
 
 from omega.agent import rpc
-from omega.agent.rpc_functions import FUNCTIONS
+from omega.agent.rpc_functions import FUNCTIONS, IN_SALT_PYTHON
 from omega.apps.images import images
 from omega.plans.cluster import decode_answer
 from omega.system import job
 from omega.system.errors import Failure, Refused
+from rpiomega.backup import restore_call
 
 ROOT = Path(__file__).parents[3]
 LIST = "_utils/omega/agent/rpc_functions.py"
+LISTED = {*FUNCTIONS, *IN_SALT_PYTHON}
 SENDERS = re.compile(r"\b_?(call|query\w*|of|invoke|follow)\(")
 
 
@@ -56,18 +58,19 @@ def sent_functions():
             if SENDERS.search(text):
                 names.update(sent_names(text, ".".join(path.relative_to(folder.parent).with_suffix("").parts)))
     functions = [find_function(name) for name in names if name.startswith("omega.")]
+    functions += restore_call.FUNCTIONS.values()
     return {f"{function.__module__}.{function.__name__}" for function in functions if function}
 
 
 def remote_functions():
     """Return {"MODULE_FUNCTION": function} for the listed functions."""
-    return {"_".join(name.split(".")[-2:]): pkgutil.resolve_name(name) for name in FUNCTIONS}
+    return {"_".join(name.split(".")[-2:]): pkgutil.resolve_name(name) for name in LISTED}
 
 
 def test_the_list_has_exactly_the_functions_that_are_sent_to_nodes():
     sent = sent_functions()
-    edits = [f'add "{name}",' for name in sorted(sent - set(FUNCTIONS))]
-    edits += [f'remove "{name}",' for name in sorted(set(FUNCTIONS) - sent)]
+    edits = [f'add "{name}",' for name in sorted(sent - LISTED)]
+    edits += [f'remove "{name}",' for name in sorted(LISTED - sent)]
     assert not edits, "\n".join([f"in {LIST}:", *edits])
 
 

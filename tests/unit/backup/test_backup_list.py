@@ -8,6 +8,7 @@ from click.testing import CliRunner
 from fake_node import FakeNode
 
 from omega.backup.backup_secrets import BackupSecrets
+from omega.backup.calls import list_snapshots
 from rpiomega.backup import render
 from rpiomega.commands import cli
 from rpiomega.output.terminal import Terminal
@@ -38,7 +39,7 @@ class Board:
 @pytest.mark.parametrize("names", [["a"], []])
 def test_an_offline_node_is_not_reported_as_having_no_snapshots(tmp_path, monkeypatch, names):
     monkeypatch.setattr(reach, "board", lambda pool, site, node, log: Board(node.name))
-    FakeNode({"backup.list": [], BackupSecrets: SimpleNamespace(generations={})}).install(monkeypatch)
+    FakeNode({list_snapshots: [], BackupSecrets: SimpleNamespace(generations={})}).install(monkeypatch)
     (tmp_path / "site.sls").write_text(SITE)
     options = ["--site", str(tmp_path / "site.sls"), "--log-dir", str(tmp_path / "logs")]
     done = CliRunner().invoke(cli.main, ["backup", "list", *names, *options])

@@ -20,6 +20,7 @@ from omega.agent.board import Board
 from omega.agent.shell import ShellResult
 from omega.backup import status as backup
 from omega.backup.lock import run_lock
+from omega.backup.restore.calls import restore_node, restore_volume
 from omega.backup.restore.common import progress_callback
 from omega.backup.settings import BackupDirs
 from omega.repository import catalog
@@ -27,7 +28,7 @@ from omega.repository.errors import RestoreError
 from omega.system import job, rfc3339
 from rpiomega.backup import restore_call
 from rpiomega.commands import cli
-from rpiomega.errors import CallError
+from rpiomega.errors import CallError, NodeError
 from rpiomega.remote import managers
 
 NAME = "no\nte: {x} \udcff"  # a line break, what YAML reads as a mapping, and a byte that is no text
@@ -196,21 +197,21 @@ def test_a_second_replace_restores_only_what_failed():
     [("bad_request", restore_call.BadInput), ("not_found", restore_call.BackupNotFound), ("killed", CallError)],
 )
 def test_the_kind_of_a_failure_decides_the_error(kind, raised):
-    node = FakeNode({"backup_restore.node": CallError(kind, "message", "hint")})
+    node = FakeNode({restore_node: CallError(kind, "message", "hint")})
     with pytest.raises(raised):
         restore_call.call(node, restore_call.RestoreRequest("node"))
 
 
-def test_only_the_restore_of_cluster_data_needs_the_master():
+def test_a_restore_is_detached_and_its_report_is_validated():
     report = {"what": "volume db", "snapshot": "abc", "time": 1.0, "files": 1, "bytes": 1, "actions": []}
-    node = FakeNode({"backup_restore.volume": report, "cluster_restore.swarm": {}})
-    restore_call.call(node, restore_call.RestoreRequest("volume", name="db", force=True))
-    restore_call.call(node, restore_call.RestoreRequest("swarm", at=5.0))
-    assert node.sent == [
-        ("backup_restore.volume", {"name": "db", "force": True}),
-        ("cluster_restore.swarm", {"at": 5.0}),
-    ]
-    assert [options["local"] for options in node.options] == [True, False]
+    node = FakeNode({restore_volume: report})
+    request = restore_call.RestoreRequest("volume", name="db", force=True)
+    assert restore_call.call(node, request) == report
+    assert node.sent == [(restore_volume, {"request": vars(request)})]
+    assert node.options[0]["detach"]
+    report["stopped"] = ["web; reboot"]
+    with pytest.raises(NodeError, match="invalid answer"):
+        restore_call.call(node, request)
 
 
 def test_a_restore_reports_that_it_waits_for_the_lock_and_each_change_of_its_progress(tmp_path, monkeypatch):

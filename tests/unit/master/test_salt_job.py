@@ -14,6 +14,7 @@ from omega.master import channel
 from omega.master.cluster import PlanRunner
 from omega.plans.base import Operation, Plan, Question
 from omega.plans.cluster import Cluster, SiteFacts
+from omega.plans.transport import SaltCall
 from omega.system import execution, job, layout
 from omega.system.errors import Failure, Refused
 
@@ -39,7 +40,7 @@ def remove_stack(name, test):
     raise Refused("not_found", f"there is no stack {name}")
 
 
-def call_salt(function, arguments, local):
+def call_salt(function, arguments):
     return execution.call({"swarm.deploy_stack": deploy_stack, "swarm.remove_stack": remove_stack}, function, arguments)
 
 
@@ -104,7 +105,7 @@ def test_no_facts_are_gathered_while_another_command_has_the_lock(new_job):
 
 def test_a_node_cannot_commit_outside_a_transaction(new_job):
     arguments = {"name": APP, "record": "", "test": False, "wait": False}
-    new_job().cluster.call_salt("a", "swarm.deploy_stack", arguments)
+    new_job().cluster.transport.call_salt("a", SaltCall("swarm.deploy_stack", arguments))
     assert not saved()
 
 

@@ -568,7 +568,7 @@ def test_no_failure_of_a_restore_stops_the_app_loses_a_write_or_starts_the_newer
 @pytest.mark.parametrize(("at", "image"), [(0, OLD), (200, NEW)])
 def test_a_repeated_restore_continues_with_its_backup_unless_the_owner_chooses_another(at, image):
     cluster = updated()
-    cluster.faults[Call("a", "backup_restore_stage")] = ERROR
+    cluster.faults[Call("a", "calls_stage")] = ERROR
     with pytest.raises(Failure):
         restore(cluster)
     cluster.back_up(["a"])

@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-from omega.agent import api, salt_call
+from omega.agent import api, rpc, salt_call
 from omega.agent.board import Board
 from omega.agent.shell import Shell
 from omega.cluster.consul.client import Client
@@ -121,7 +121,7 @@ def test_a_call_shows_that_salt_has_not_started_yet(tmp_path, monkeypatch):
         told.append(event)
         events.write_text('{"event": "serving"}\n{"event": "result", "value": 7}\n')
 
-    step = salt_call.SaltJob(salt_call.SaltRequest("test.ping", {}, False, False, 0, ""), "id").on(
+    step = salt_call.SaltJob(salt_call.SaltRequest(rpc.Request("test.ping", {})), "id").on(
         Board(str(tmp_path), tell=tell)
     )
     monkeypatch.setattr(step, "_runs", lambda folder: False)

@@ -1,4 +1,4 @@
-"""`Node.call` with a real salt-call and a real systemd, over a real sshd."""
+"""Jobs in Salt's Python, with a real salt-call and a real systemd, over a real sshd."""
 
 import json
 import os
@@ -8,7 +8,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from systemd_node import TIMEOUT, SaltNode
 
-from omega.agent.salt_call import JOBS
+from omega.agent import rpc
+from omega.agent.salt_call import JOBS, SaltRequest
+from omega.backup import calls
 from omega.system import job
 from rpiomega.errors import CallError, NodeError, Stopped
 from rpiomega.remote.node import Node
@@ -152,7 +154,8 @@ def test_a_detached_job_survives_its_caller_and_a_lost_connection(machine, conne
 
 def test_the_cleanup_runs_after_a_unit_was_killed(machine, connect, background):
     node, events = connect()
-    call = background(node.call, "sample.wait", gate="/never", detach=True, cleanup="sample.clean")
+    request = SaltRequest(rpc.Request("sample.wait", {"gate": "/never"}), detach=True, cleanup="sample.clean")
+    call = background(node.run_job, request)
     next_event(events, "progress")
     machine.systemctl("kill", "--signal=KILL", "rpiomega-job-*")
     assert call.exception(TIMEOUT).kind == "killed"
@@ -167,6 +170,28 @@ def test_a_job_that_a_reboot_has_ended_is_not_started_again(machine, connect, ba
     machine.cut()
     assert call.exception(TIMEOUT).kind == "rebooted"
     machine.systemctl("kill", "--signal=KILL", "rpiomega-job-*")
+
+
+def test_a_listed_function_runs_in_salts_python_without_salt(machine, connect):
+    node, _ = connect()
+    salt_call = machine.folder / "local/bin/salt-call"
+    hidden = salt_call.rename(machine.folder / "hidden")
+    try:
+        assert node.invoke(calls.acknowledge_vanished) == 0
+        with pytest.raises(CallError, match="settings.json") as caught:
+            node.query(calls.read_backup_plan, [])
+    finally:
+        hidden.rename(salt_call)
+    assert caught.value.kind == "bad_request"
+    assert machine.inside("ls", JOBS) == ""
+
+
+def test_a_listed_function_that_crashes_logs_its_traceback(connect):
+    node, events = connect()
+    with pytest.raises(CallError, match="volume: expected str") as caught:
+        node.query(calls.list_snapshots, 7)
+    assert caught.value.kind == "crashed"
+    assert any("Traceback" in event.get("text", "") for event in events.queue)
 
 
 def test_a_minion_without_the_formulas_modules_applies_states_as_a_state_job(machine, connect):

@@ -19,7 +19,7 @@ from omega.agent.step import Diff
 from omega.board import apt_repository
 from omega.board.salt import preinstall, salt_pip
 from omega.board.salt.preinstall import Preinstall
-from omega.system import apt, apt_sources, openpgp, process
+from omega.system import apt, apt_sources, layout, openpgp, process
 from omega.system.errors import Failure
 
 SOURCES = f"{apt_sources.PARTS}/salt.sources"
@@ -34,7 +34,7 @@ KNOWN_LOCATIONS = (
 )
 KEYRING = "/etc/apt/keyrings/salt-archive-keyring.gpg"
 ARCHITECTURES = ("amd64", "arm64")
-PYTHON = "/opt/saltstack/salt/bin/python3"
+PYTHON = layout.SALT_ONEDIR_PYTHON
 SALT_SOURCES = "/opt/saltstack/salt/lib/python3.*/site-packages/salt"
 _QUERY = """
 import importlib.metadata, sys

@@ -29,7 +29,7 @@ from types import ModuleType
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 from urllib.parse import unquote, urlsplit
 
-from omega.system import consul_agent, formats
+from omega.system import consul_agent, files, formats, layout
 from omega.system import pillar as salt_pillar
 from omega.system.errors import ClassifiedFailure
 from omega.system.polling import TimedOut, transient, until
@@ -191,6 +191,25 @@ def connect(url: str | None = None, token: str | None = None, timeout: float = D
     :raises ConsulError: "bad_request" for an invalid URL or timeout, "missing" without py-consul
     """
     return Client(url or consul_agent.URL, token or None, timeout)
+
+
+def read_identity() -> tuple[str, str]:
+    """Return this node's (name, token) from its agent's configuration, for code without a pillar. Raise ConsulError."""
+    try:
+        config = jsonlib.loads(files.read(consul_agent.CONFIG) or "")
+        return config["node_name"], config["acl"]["tokens"]["agent"]
+    except (OSError, ValueError, LookupError, TypeError):
+        # Without a token, Consul would list no keys instead of failing.
+        raise ConsulError("denied", f"{consul_agent.CONFIG} is missing or damaged", "rpiomega apply") from None
+
+
+def of_master() -> Client:
+    """Create a client with the management token of the master's secrets. Raise ConsulError on any other node."""
+    token = (files.read(layout.CONSUL_MANAGEMENT_TOKEN) or "").strip()
+    if not token:
+        cause = f"Consul's management token {layout.CONSUL_MANAGEMENT_TOKEN} is missing"
+        raise ConsulError("denied", cause, "only the master has it: run `rpiomega apply`")
+    return connect(token=token)
 
 
 def from_salt(opts: Mapping[str, Any] | None, pillar: Mapping[str, Any] | None, token: str | None = None) -> Client:

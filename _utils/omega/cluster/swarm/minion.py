@@ -1,4 +1,4 @@
-"""Create the clients that the `swarm` functions and states use, from a minion's configuration and pillar."""
+"""Create the clients of the swarm's code: from a minion's configuration and pillar, or from the node's files."""
 
 from __future__ import annotations
 
@@ -14,6 +14,12 @@ from omega.system import pillar as salt_pillar
 def url(opts: dict[str, Any], pillar: dict[str, Any]) -> str:
     """Return the engine's URL: the minion setting `swarm.docker_url`, or the local socket."""
     return salt_pillar.setting(opts, pillar, "swarm.docker_url") or SOCKET
+
+
+def of_node() -> tuple[Engine, SwarmStore]:
+    """Return this node's Engine and Store, without Salt. Raise ConsulError."""
+    name, token = client.read_identity()
+    return Engine(SOCKET), SwarmStore(client.connect(token=token), name)
 
 
 def of_module(module: Mapping[str, Any]) -> tuple[Callable[[], Engine], Callable[[], SwarmStore]]:
