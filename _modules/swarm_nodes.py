@@ -8,6 +8,7 @@ import fcntl
 import functools
 import os
 import time
+from dataclasses import asdict
 
 from omega.board.site import nodes as site_nodes
 from omega.cluster.consul import client, engine_lock
@@ -81,7 +82,7 @@ def removal(node):
 
         salt rpiomega-master swarm.removal rpiomega-4
     """
-    return swarm_removal.inspect(_engine(), _store(), str(node))
+    return asdict(swarm_removal.inspect(_engine(), _store(), str(node)))
 
 
 @execution.errors_of_node
@@ -147,26 +148,6 @@ def evict(node):
         salt rpiomega-master swarm.evict rpiomega-4
     """
     return swarm_removal.evict(_engine(), _store(), str(node), _newest_addresses())
-
-
-@execution.errors_of_node
-def restore_labels(node, labels):
-    """
-    Assign the data of an evicted node to its replacement; on a manager. `rpiomega replace` calls this.
-
-    :param node: the node's name
-    :param labels: the labels that `swarm.exposure` has returned; those that another node has are skipped
-    :return: True
-    :raises CommandExecutionError: as `swarm.removal`; the node has not joined
-
-    CLI Example:
-
-    .. code-block:: bash
-
-        salt rpiomega-master swarm.restore_labels rpiomega-4 '[rpiomega.volume.shop_db]'
-    """
-    swarm_removal.restore_labels(_engine(), _store(), str(node), labels)
-    return True
 
 
 @execution.errors_of_node

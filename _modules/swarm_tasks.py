@@ -56,11 +56,7 @@ def drain(node, reason="", until="", timeout=600, stop=False, by="", test=False)
 
         salt rpiomega-master swarm.drain rpiomega-3 reason='new SSD' until=2h
     """
-    details = {
-        "reason": " ".join(str(reason).split()),
-        "until": swarm_maintenance.parse_end(str(until or "")),
-        "by": by or __opts__["id"],
-    }
+    details = swarm_maintenance.details(str(reason), str(until or ""), by or __opts__["id"])
     return Drain(_engine(), _store(), str(node), details, timeout, stop).run(test or __opts__.get("test", False))
 
 

@@ -93,7 +93,7 @@ def configured(name, image, marker, raft_multiplier=5):
       ``consul_retire: <node>`` (``omega.cluster.consul.retire``);
     - the agent or another server belongs to a cluster with other secrets (``omega.cluster.consul.discovery``).
 
-    If the master has revoked the agent's secrets (``rpiomega.rotate_consul``), its container is removed first. After a
+    If the master has revoked the agent's secrets, its container is removed first. After a
     rebuild, so is its data.
 
     :param name: the configuration directory; it gets mode 0700, its files 0600
@@ -432,7 +432,7 @@ def _remove_agent(name):
         ret["changes"] = {name: "left Consul, removed"}
         if __opts__["test"]:
             return {**ret, "result": None, "comment": f"{name} would leave Consul and be removed"}
-        removal.leave_consul(removal.clients(__opts__, __pillar__), name)
+        removal.leave_consul(removal.own_client(__opts__, __pillar__), name)
     except docker_engine.AbsentError:
         return {**ret, "changes": {}, "comment": f"Docker is not running, so neither is {name}"}
     except (docker_engine.EngineError, consul_client.ConsulError) as error:

@@ -255,7 +255,7 @@ def absent(name, drain_timeout=120, demote_timeout=60):
     """
 
     def create():
-        store = SwarmStore(removal.clients(__opts__, __pillar__), __opts__["id"])
+        store = SwarmStore(removal.own_client(__opts__, __pillar__), __opts__["id"])
         return swarm_absent.LeaveRun(_engine(), store, drain_timeout, demote_timeout)
 
     return returns.run_state(__opts__, name, create)

@@ -16,6 +16,7 @@ import yaml
 from lab_cluster import Cluster, failed, reboot
 
 from omega.board.network import address_ranges, wireguard
+from omega.system import layout
 from omega.system.polling import until
 from rpiomega_lab import demo, everywhere, household, pi
 from rpiomega_lab.cloud import instances, internet
@@ -77,7 +78,9 @@ def assert_gone(cluster, name):
     assert not [row for row in cluster.swarm_nodes() if row.startswith(name)]
     remains = f"ls -d /etc/salt/pki/master/*/{name} /etc/rpiomega/secrets/*/{name}.json"
     assert cluster.on(cluster.master, f"{remains} 2>/dev/null", check=False) == ""
-    assert cluster.salt(cluster.master, "rpiomega.removal", name)["consul"] == "absent"
+    token = f"CONSUL_HTTP_TOKEN=$(cat {layout.CONSUL_MANAGEMENT_TOKEN})"
+    members = cluster.on(cluster.master, f"{token} docker exec -e CONSUL_HTTP_TOKEN rpiomega-consul consul members")
+    assert cluster.master in members and name not in members
     address = wireguard.tunnel_address(name, address_ranges.USUAL.tunnel)
     for node in cluster.names:
         assert address not in cluster.on(node, "wg show all allowed-ips; nft list set inet rpiomega nodes")

@@ -6,6 +6,8 @@ import contextlib
 import glob
 import os
 import re
+from collections.abc import Callable
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from omega.backup import config_files
@@ -46,24 +48,47 @@ def own_token(pillar: dict[str, Any], path: str = consul_agent.CONFIG) -> str | 
 # -- on the master ------------------------------------------------------------------------------------------
 
 
-def gather_facts(client: Client, site: dict[str, Any], name: str, secrets: str = layout.SECRETS) -> dict[str, Any]:
+@dataclass(frozen=True)
+class ConsulRemains:
+    """What Consul and the master's secrets still hold of a node.
+
+    :param address: from the master's site file or Consul, or ""
+    :param state: as a member: one of STATES, or ``absent``
+    :param refused: why Consul needs it, or ""
+    :param endpoint: the public address of a remote node
     """
-    Return what the master and Consul know of a node: the result of `rpiomega.removal`.
+
+    address: str
+    state: str
+    refused: str
+    token: bool
+    policy: bool
+    secrets: bool
+    endpoint: str = ""
+
+
+def gather_facts(client: Client, site: dict[str, Any], name: str, secrets: str = layout.SECRETS) -> ConsulRemains:
+    """
+    Return what the master and Consul know of a node.
 
     :param client: with the management token
+    :param site: the content of the master's site file
     :raises ConsulError: "bad_request" if `name` is not a valid node name
     """
     name = _validated(name)
     peer = wireguard.read_peers(secrets).get(name)
-    return {
-        "address": (site_nodes.nodes(site).get(name) or {}).get("address") or _member(client, name).get("Addr", ""),
-        "consul": member_state(client, name),
-        "refused": quorum_problem(servers.read(client), name),
-        "token": bool(tokens(client, name)),
-        "policy": acl.read_policy(client, policies.policy_name(name)) is not None,
-        "secrets": os.path.isdir(secrets_folder(name, secrets)) or peer is not None,
-        "endpoint": peer.endpoint if peer else "",
-    }
+    address = (site_nodes.nodes(site).get(name) or {}).get("address")
+    if peer and name in site_nodes.remote(site):
+        address = wireguard.tunnel_address(name, wireguard.tunnel_network(site))
+    return ConsulRemains(
+        address=address or _member(client, name).get("Addr", ""),
+        state=member_state(client, name),
+        refused=quorum_problem(servers.read(client), name),
+        token=bool(tokens(client, name)),
+        policy=acl.read_policy(client, policies.policy_name(name)) is not None,
+        secrets=os.path.isdir(secrets_folder(name, secrets)) or peer is not None,
+        endpoint=peer.endpoint if peer else "",
+    )
 
 
 def secrets_folder(name: str, secrets: str = layout.SECRETS) -> str:
@@ -142,24 +167,36 @@ def forget(client: Client, name: str, secrets: str = layout.SECRETS) -> list[str
     return done
 
 
-def revoke(client: Client, name: str, secrets: str = layout.SECRETS) -> dict[str, bool]:
+def revoke(client: Client, name: str, secrets: str = layout.SECRETS) -> bool:
     """
     Revoke the token of a node that may be alive, and delete its secrets on the master.
 
-    :return: the result of `rpiomega.revoke`
+    :return: whether the node is one of Consul's servers, which have all tokens
     """
     name = _validated(name)
     client.wait_ready(acl=True)  # the node may have been the leader
     _revoke(client, name, secrets)
-    return {"server": name in servers.peers(client)}
+    return name in servers.peers(client)
 
 
-def rotate_secrets(client: Client, rebuild: bool, secrets: str = layout.SECRETS, compromised: bool = True) -> None:
-    """Revoke Consul's gossip key or, with `rebuild`, the secrets that a manager has; see `rpiomega.rotate_consul`."""
+def rotate_secrets(
+    connect: Callable[[], Client], rebuild: bool, secrets: str = layout.SECRETS, compromised: bool = True
+) -> None:
+    """
+    Generate a new gossip key. Then apply the state ``consul`` on all nodes at once.
+
+    The key reaches the nodes in their pillars. ``consul keyring`` would send it to every agent that has the old key.
+
+    :param connect: as for `transfer.export_keys`
+    :param rebuild: also generate a new CA and new tokens. The agents then discard their data and form a new cluster,
+        which gets a copy of the key/value store. The owner's own tokens and policies are lost
+    :param compromised: with `rebuild`, also replace a manager's other secrets: the CA for .local names, and the CA and
+        push password of the registry for built images
+    """
     from omega.cluster.secrets.store import Store  # needs cryptography, which only the master must have
 
     if rebuild:
-        transfer.export_keys(client, os.path.join(secrets, "consul"))
+        transfer.export_keys(connect, os.path.join(secrets, "consul"))
     if rebuild and compromised:
         Store(secrets).delete_local_ca()
         Store(secrets).revoke_registry_secrets()
@@ -264,9 +301,6 @@ def _leave(client: Client, agent: Container, timeout: float) -> None:
         ) from None
 
 
-def clients(opts: dict[str, Any], pillar: dict[str, Any], management: bool = False) -> Client:
-    """Return a client of this node's agent; `management`: with the management token of the master's pillar."""
-    token = salt_pillar.management_token(pillar) if management else own_token(pillar)
-    if management and not token:
-        raise ConsulError("denied", "only the site's master has the management token: run this there")
-    return consul_client.from_salt(opts, pillar, token=token)
+def own_client(opts: dict[str, Any], pillar: dict[str, Any]) -> Client:
+    """Return a client of this node's agent, with its `own_token`."""
+    return consul_client.from_salt(opts, pillar, token=own_token(pillar))

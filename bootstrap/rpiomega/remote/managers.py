@@ -1,4 +1,4 @@
-"""Connects to a swarm manager that can run the Salt functions of the module `swarm`."""
+"""Connects to the master or a swarm manager, without waiting for a node that is down."""
 
 from __future__ import annotations
 
@@ -85,15 +85,12 @@ class _ProgressPrinter:
 def connect_manager(session: Session, avoid: str = "") -> tuple[str, Node]:
     """Return the name of the first available manager and a connection to it, which prints the progress of calls.
 
-    The Salt master is tried first: ``salt-call`` needs it anyway.
+    The master is tried first, since most commands connect to it anyway.
 
     :param avoid: a node to use only if no other manager is available, such as the node that is being drained
     :raises Refused: ``no_manager``
-    :raises SshError: the master is down
     """
     name, manager, _ = query_manager(session, Call.of(is_swarm_manager), avoid)
-    if name != session.site.master.name:
-        connect_master(session)  # fail before any change, and not with the timeout of ``salt-call``
     return name, manager
 
 

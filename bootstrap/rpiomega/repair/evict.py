@@ -15,6 +15,8 @@ from omega.apps.model import built_images
 from omega.board.network import wireguard
 from omega.board.salt.eviction import BlockNode, EvictionRecord, Exposure, WriteEviction, read_eviction
 from omega.board.salt.keys import DeleteKey, RotateSessionKey
+from omega.cluster.swarm.calls import rotate_ca, rotate_worker_token
+from omega.master.calls import revoke_node, rotate_consul
 from omega.system import layout
 from omega.system.service_data import within
 from rpiomega.apps import replication
@@ -267,7 +269,7 @@ class Eviction:
             self.session.master().steps([*records, DeleteKey(self.name), RotateSessionKey(self.name)])
 
     def _revoke_consul_token(self) -> None:
-        if self.session.master().call("rpiomega.revoke", node=self.name, detach=True)["server"]:
+        if self.session.master().invoke(revoke_node, self.name):
             self.record.manager = True
             self._save()
 
@@ -281,6 +283,7 @@ class Eviction:
         session.master().step(BlockNode(self.name, blocked=False))
 
     def _evict(self) -> None:
+        """Call Salt functions, because only the pillar says which remote nodes the master has admitted."""
         _, manager = connect_manager(self.session)
         if self.record.exposure is None:
             result = manager.call("swarm.exposure", manager=self.record.manager)
@@ -294,7 +297,7 @@ class Eviction:
     def _rotate_consul(self) -> None:
         self.record.rotating = True
         self._save()
-        self.session.master().call("rpiomega.rotate_consul", rebuild=self.record.manager, detach=True)
+        self.session.master().invoke(rotate_consul, rebuild=self.record.manager)
         # In one run, because the others have no states for some nodes, and an empty run is a failure.
         applied = self._apply("consul", *MANAGER_SECRET_STATES) if self.record.manager else self._apply("consul")
         if self.record.manager and self.session.site.ingress.address:
@@ -309,9 +312,9 @@ class Eviction:
     def _rotate_swarm(self) -> None:
         _, manager = connect_manager(self.session)
         try:
-            manager.call("swarm.rotate_tokens", role="worker")
+            manager.invoke(rotate_worker_token)
             if self.record.manager:
-                manager.call("swarm.rotate_ca", detach=True)
+                manager.invoke(rotate_ca)
         except NodeError as error:
             self.problems.append(str(error))
 

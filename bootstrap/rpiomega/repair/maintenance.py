@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
+from omega.agent import rpc
+from omega.cluster.swarm import calls
 from rpiomega.errors import about_node, on_interrupt
+from rpiomega.remote.boundary import decode
 from rpiomega.remote.managers import connect_manager
 from rpiomega.remote.session import Session
 
@@ -17,32 +20,26 @@ def drain(session: Session, node: str, duration: str, reason: str, stop: bool, t
     :param timeout: seconds for each service
     :return: the result of `swarm.drain`
     """
-    arguments = {
-        "node": node,
-        "reason": reason,
-        "until": duration,
-        "stop": stop,
-        "timeout": timeout,
-        "by": session.user,
-    }
+    request = rpc.Request.of(calls.drain, node, reason, duration, session.user, timeout, stop, session.dry_run)
     with about_node(node):
-        return _call(session, "swarm.drain", arguments, undo=f"rpiomega maintenance {node} --end")
+        return _send(session, request, avoid=node, undo=f"rpiomega maintenance {node} --end")
 
 
 def undrain(session: Session, node: str) -> dict[str, Any]:
     """End a node's maintenance; return the result of `swarm.undrain`."""
     with about_node(node):
-        return _call(session, "swarm.undrain", {"node": node})
+        return _send(session, rpc.Request.of(calls.undrain, node, session.dry_run), avoid=node)
 
 
 def rebalance(session: Session, all_services: bool, timeout: int) -> dict[str, Any]:
     """Spread tasks over the nodes; return the result of `swarm.rebalance`. `timeout`: seconds for each task."""
-    return _call(session, "swarm.rebalance", {"all": all_services, "timeout": timeout})
+    return _send(session, rpc.Request.of(calls.rebalance, all_services, timeout, session.dry_run))
 
 
-def _call(session: Session, function: str, arguments: dict[str, Any], undo: str = "") -> dict[str, Any]:
+def _send(session: Session, request: rpc.Request, avoid: str = "", undo: str = "") -> dict[str, Any]:
     """Call a function on a manager, detached, so that a lost connection does not leave services half moved.
 
+    :param avoid: as for `connect_manager`
     :param undo: the command that reverts the operation after an interrupt
     """
     session.require_swarm()
@@ -54,5 +51,5 @@ def _call(session: Session, function: str, arguments: dict[str, Any], undo: str 
         if not session.as_json:
             session.warn("querying the managers...")
     with on_interrupt(hint):
-        _, manager = connect_manager(session, avoid=arguments.get("node", ""))
-        return manager.call(function, arguments, test=session.dry_run, detach=not session.dry_run)
+        _, manager = connect_manager(session, avoid)
+        return decode(dict[str, Any], manager.send(request, read_only=session.dry_run), request.function)

@@ -18,6 +18,7 @@ from omega.apps.records import in_progress
 from omega.apps.run import placement
 from omega.apps.run.placement import Placement
 from omega.cluster.swarm.clock import TOLERANCE
+from omega.master.calls import rotate_consul
 from omega.master.recovery import rebuild as on_node
 from omega.master.recovery.rebuild import RebuildFacts
 from omega.plans.base import Plan, Question
@@ -247,7 +248,7 @@ class Rebuild:
         master = self.session.master()
         master.invoke(on_node.allow_new_consul, self._plan.replica_records)
         if self._needs_new_secrets:
-            master.call("rpiomega.rotate_consul", rebuild=True, compromised=False)
+            master.invoke(rotate_consul, rebuild=True, compromised=False)
 
     def _plan_return(self, cluster: SshCluster, app: str) -> Plan:
         node = self._plan.nodes[app]

@@ -8,14 +8,18 @@ from __future__ import annotations
 import contextlib
 import ipaddress
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
 from omega.apps.model.naming import SUPERVISOR
 from omega.apps.run import control
 from omega.board.salt.keys import DeleteKey, read_minion_keys, wait_for_minions
+from omega.cluster.swarm.calls import drop_entries, read_swarm_remains
+from omega.cluster.swarm.removal import SwarmRemains
 from omega.health.monitoring.alerts import silence_alerts
+from omega.master import calls
+from omega.master.removal import ConsulRemains
 from omega.system.pillar import OURS_ONLY
 from omega.system.polling import until
 from rpiomega.apps import replication
@@ -37,7 +41,6 @@ TWO_MANAGERS = (
 )
 MOVE_DATA_HINT = "move these services (`rpiomega move`, or `rpiomega help stacks`) or remove them, then try again"
 OFFLINE_TIMEOUT = 180.0  # seconds until Consul reports a deleted instance as failed
-CREDENTIALS = ("token", "policy", "secrets")  # keys in the result of `rpiomega.removal`
 
 
 @dataclass(frozen=True)
@@ -63,24 +66,23 @@ class NodeRemovalFacts:
 
     :param has_key: the master has a Salt key with the node's name, in any state
     :param responds: the node's minion responds to the master
-    :param consul: the result of `rpiomega.removal`
-    :param swarm: the result of `swarm.removal`; empty if the site has no swarm
+    :param swarm: empty if the site has no swarm
     """
 
     has_key: bool
     responds: bool
-    consul: dict[str, Any]
-    swarm: dict[str, Any] = field(default_factory=dict)
+    consul: ConsulRemains
+    swarm: SwarmRemains
 
     @property
     def in_swarm(self) -> bool:
         """Whether the swarm has an entry of the node, or Consul a record of its membership."""
-        return bool(self.swarm.get("entries")) or self.swarm.get("published") is not None
+        return bool(self.swarm.entries) or self.swarm.published is not None
 
     @property
     def in_consul(self) -> bool:
         """Whether the node is a member of Consul, or still has credentials."""
-        return self.consul["consul"] != "absent" or any(self.consul[key] for key in CREDENTIALS)
+        return self.consul.state != "absent" or self.consul.token or self.consul.policy or self.consul.secrets
 
     @property
     def removed(self) -> bool:
@@ -111,7 +113,7 @@ def check_removal(request: RemovalRequest, facts: NodeRemovalFacts) -> None:
     of a service's data), ``unreachable`` (`force_dead` is required).
     """
     if request.cloud:
-        if facts.swarm.get("data") and not request.force_dead:
+        if facts.swarm.data and not request.force_dead:
             raise Refused("data", _describe_data(facts), MOVE_DATA_HINT)
         return
     evidence = _signs_of_life(facts)
@@ -123,14 +125,14 @@ def check_removal(request: RemovalRequest, facts: NodeRemovalFacts) -> None:
         if evidence:
             raise Refused("alive", f"the old board seems to be running: {evidence}", hint)
     _check_quorums(request, facts)
-    if facts.responds and facts.swarm.get("data") and not request.reset:
+    if facts.responds and facts.swarm.data and not request.reset:
         raise Refused("data", _describe_data(facts), MOVE_DATA_HINT)
     if request.replace or facts.responds:
         return
     if evidence:
         hint = "start salt-minion on the node, or switch the board off and add --force-dead; if stolen: --compromised"
         raise Refused("alive", f"the node's minion does not respond, but {evidence}", hint)
-    has_left = not facts.swarm.get("published") and facts.consul["consul"] in ("absent", "left")
+    has_left = not facts.swarm.published and facts.consul.state in ("absent", "left")
     if not has_left and not request.force_dead:
         hint = "switch it on so that it can leave gracefully; if it is permanently lost, add --force-dead"
         raise Refused("unreachable", "the node does not respond", hint)
@@ -138,19 +140,18 @@ def check_removal(request: RemovalRequest, facts: NodeRemovalFacts) -> None:
 
 def _signs_of_life(facts: NodeRemovalFacts) -> str:
     """Describe which of the swarm and Consul report the node as up; "" if neither does."""
-    entries = facts.swarm.get("entries", [])
     signs = []
-    if any(entry["state"] == "ready" for entry in entries):
+    if any(entry.state == "ready" for entry in facts.swarm.entries):
         signs.append("the swarm reports it as ready")
-    if facts.consul["consul"] == "alive":
+    if facts.consul.state == "alive":
         signs.append("Consul reports it as alive")
     return " and ".join(signs)
 
 
 def _check_quorums(request: RemovalRequest, facts: NodeRemovalFacts) -> None:
     # A replaced manager keeps its swarm entry until the new board has joined, so that quorum is not affected.
-    quorum_problems = [] if request.replace else [entry["refused"] for entry in facts.swarm.get("entries", [])]
-    for problem in [*quorum_problems, facts.consul["refused"]]:
+    quorum_problems = [] if request.replace else [entry.refused for entry in facts.swarm.entries]
+    for problem in [*quorum_problems, facts.consul.refused]:
         if problem:
             raise Refused("quorum", f"cannot remove the node: {problem}", QUORUM_HINT)
 
@@ -165,7 +166,7 @@ def unreplicated_data(data: dict[str, str], replicated_apps: Sequence[str]) -> d
 
 
 def _describe_data(facts: NodeRemovalFacts) -> str:
-    services = ", ".join(f"service {name} ({data})" for name, data in facts.swarm["data"].items())
+    services = ", ".join(f"service {name} ({data})" for name, data in facts.swarm.data.items())
     return f"the node has the only copy of the data of {services}"
 
 
@@ -217,19 +218,19 @@ class Removal:
         name = self.name
         self._master = self.session.master()
         has_key = bool(self._master.query(read_minion_keys, {name: ""})[name])
-        consul = self._master.call("rpiomega.removal", node=name)
+        consul = self._master.query(calls.read_consul_remains, name)
         responds = False
         if has_key:
-            addresses = {name: consul["address"]} | {node.name: node.address for node in self.site.nodes.values()}
+            addresses = {name: consul.address} | {node.name: node.address for node in self.site.nodes.values()}
             responds = name not in self._master.query(wait_for_minions, addresses, [name], 0)
-        swarm = {}
+        swarm = SwarmRemains()
         if self.site.swarm.enabled:
             # After the node has left, it has no Consul agent, which the later calls need.
             _, self._manager = connect_manager(self.session, avoid=name)
-            swarm = self._manager.call("swarm.removal", node=name)
+            swarm = self._manager.query(read_swarm_remains, name)
             self._replicated = replication.gather(self.session).leaving([name])
             if self._replicated:
-                swarm = {**swarm, "data": unreplicated_data(swarm["data"], self._replicated)}
+                swarm = replace(swarm, data=unreplicated_data(swarm.data, self._replicated))
         self.facts = NodeRemovalFacts(has_key, responds, consul, swarm)
         return self.facts
 
@@ -244,7 +245,7 @@ class Removal:
             self._say(f"unknown to the swarm, Consul and the master{result}")
             return
         check_removal(request, facts)
-        if facts.swarm.get("data") and not (request.replace and self.site.backup.enabled):
+        if facts.swarm.data and not (request.replace and self.site.backup.enabled):
             self._say(f"{_describe_data(facts)}; these services do not run without it")
         if facts.responds:
             self._node = self._connect()
@@ -292,9 +293,8 @@ class Removal:
         name = self.name
         if name in self.site.nodes:
             return session.node(name)
-        endpoint = self.facts.consul.get("endpoint", "")
         try:
-            address = str(ipaddress.IPv4Address(endpoint or self.facts.consul["address"]))
+            address = str(ipaddress.IPv4Address(self.facts.consul.endpoint or self.facts.consul.address))
         except ValueError:
             return None
         nodes = {**self.site.nodes, name: SiteNode(name=name, address=address)}
@@ -336,8 +336,7 @@ class Removal:
         if monitor := self.site.monitoring_node:  # Prometheus remembers a removed target for five minutes
             with contextlib.suppress(NodeError):
                 self.session.node(monitor).invoke(silence_alerts, [self.name])
-        for function in ("rpiomega.leave_consul", "rpiomega.leave_clock", "rpiomega.leave_backup"):
-            self._node.call(function, detach=True)
+        self._node.invoke(calls.leave_cluster)
         self._run_states(
             "state.apply",
             mods="alerts.clean,monitoring.clean,firewall.clean",
@@ -345,24 +344,22 @@ class Removal:
             pillar=OURS_ONLY,
         )
         # Last: a resumed run skips this phase if the minion does not respond.
-        for function in ("service.disable", "service.stop"):
-            if self._node.call(function, name="salt-minion") is not True:
-                raise NodeError("cannot disable the Salt minion", "on the node: systemctl status salt-minion")
+        self._node.invoke(calls.disable_minion)
 
     def _remove_entry(self) -> None:
-        removed = self._manager.call("swarm.drop", node=self.name, dead=not self.facts.responds, detach=True)
-        kept = [entry["id"] for entry in self.facts.swarm["entries"] if entry["id"] not in removed]
+        removed = self._manager.invoke(drop_entries, self.name, dead=not self.facts.responds)
+        kept = [entry.id for entry in self.facts.swarm.entries if entry.id not in removed]
         if kept:
             self._say(f"kept the swarm entries that the node never published as its own: {', '.join(kept)}")
 
     def _revoke_consul(self) -> None:
-        if self.request.cloud and self.facts.consul["consul"] == "alive" and self._is_gone():
+        if self.request.cloud and self.facts.consul.state == "alive" and self._is_gone():
             until(self._is_offline, OFFLINE_TIMEOUT, "Consul to notice the deletion", sleep=self.session.pool.rest)
-        for action in self._master.call("rpiomega.forget", node=self.name, detach=True):
-            self._say(str(action))
+        for action in self._master.invoke(calls.forget_node, self.name):
+            self._say(action)
 
     def _is_offline(self) -> bool:
-        return self._master.call("rpiomega.removal", node=self.name)["consul"] != "alive"
+        return self._master.query(calls.read_consul_remains, self.name).state != "alive"
 
     def _update_firewalls(self) -> None:
         """Update the remaining nodes' states that list the nodes. A node that is down does not stop this."""

@@ -11,6 +11,7 @@ from omega.backup.master_restore import MasterFile
 from omega.board.salt.eviction import BlockNode, read_eviction
 from omega.board.salt.keys import DeleteKey
 from omega.board.salt.minion import RestartMinion
+from omega.cluster.swarm import calls as swarm
 from omega.repository.backup_disk import DiskLocation
 from omega.system import layout
 from omega.system.pillar import OURS_ONLY
@@ -357,12 +358,12 @@ class Replacement:
         states.apply_on_node(session, self.site.master.name, ["consul"])  # registers the node's token
         # Its labels bring it tasks at once, which need the supervisor's image and the registry's CA.
         states.apply_on_node(session, self.name, ["registry", "apps", "swarm"])
-        connect_manager(session)[1].call("swarm.restore_labels", node=self.name, labels=record.exposure.labels)
+        connect_manager(session)[1].invoke(swarm.restore_labels, self.name, record.exposure.labels)
 
     def _end_maintenance(self) -> None:
         _, manager = connect_manager(self.session, avoid=self.name)
-        if self.name in manager.call("swarm.maintenance"):
-            self.session.say(*manager.call("swarm.undrain", node=self.name, detach=True)["comment"].splitlines())
+        if manager.query(swarm.is_in_maintenance, self.name):
+            self.session.say(*manager.invoke(swarm.undrain, self.name)["comment"].splitlines())
 
     def _finish(self) -> None:
         if self.eviction:

@@ -110,10 +110,10 @@ def test_a_running_agent_loses_its_token_and_never_learns_the_new_gossip_key(sta
         thief, secrets = stolen.client(), str(site.store.root)
         late.stop()
         del site.site["nodes"]["pi2"]
-        assert removal_node.revoke(master.management(), "pi2", secrets) == {"server": False}
+        assert removal_node.revoke(master.management(), "pi2", secrets) is False
         assert refusal(lambda: thief.put(NODES + "pi2", "x")).kind == "denied"
 
-        removal_node.rotate_secrets(master.management(), False, secrets)
+        removal_node.rotate_secrets(master.management, False, secrets)
         for agent in (master, late):
             monkeypatch.setattr(containers, "absent", lambda *_, agent=agent: agent.stop() or {"result": True})
             done = agent.configure(states)
@@ -129,9 +129,9 @@ def test_a_running_agent_loses_its_token_and_never_learns_the_new_gossip_key(sta
 def test_the_keys_reach_a_rebuilt_cluster(kv, tmp_path):
     kv.put("mine/binary", b"\xff\x00", flags=7)
     kv.put("mine/empty", b"")
-    transfer.export_keys(kv, str(tmp_path))
+    transfer.export_keys(lambda: kv, str(tmp_path))
     kv.delete("mine/", recurse=True)
-    transfer.export_keys(kv, str(tmp_path))  # a resumed eviction
+    transfer.export_keys(lambda: kv, str(tmp_path))  # a resumed eviction
     transfer.import_keys(kv, str(tmp_path))
     assert [(entry.key, entry.value) for entry in kv.list("mine/")] == [
         ("mine/binary", b"\xff\x00"),

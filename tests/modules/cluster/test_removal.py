@@ -1,7 +1,7 @@
 """Removal of a dead node from Consul and from the master's secrets, on three real servers."""
 
-import inspect
 import uuid
+from dataclasses import asdict
 
 import failing_engine
 import pytest
@@ -12,6 +12,7 @@ from omega.board.docker import engine as docker_engine
 from omega.cluster.consul import acl, policies, servers
 from omega.cluster.consul import client as consul_client
 from omega.cluster.consul.client import ConsulError
+from omega.cluster.swarm.removal import SwarmRemains
 from omega.master import removal
 from omega.system.polling import until
 
@@ -43,11 +44,11 @@ def test_f30_a_dead_server_is_removed_unless_the_quorum_needs_it(cluster, tmp_pa
     until(lambda: removal.member_state(client, dead.name) == "failed", 60, f"{dead.name} to be seen as failed")
     until(lambda: not servers.find(servers.read(client), dead.name).healthy, 60, f"{dead.name} to be unhealthy")
 
-    assert removal.gather_facts(client, {}, other.name, tmp_path)["refused"]
-    seen = removal.gather_facts(client, {}, dead.name, tmp_path)
+    assert removal.gather_facts(client, {}, other.name, tmp_path).refused
+    seen = asdict(removal.gather_facts(client, {}, dead.name, tmp_path))
     assert seen.pop("address").startswith("127.")
     assert seen == {
-        "consul": "failed",
+        "state": "failed",
         "refused": "",
         "token": True,
         "policy": True,
@@ -60,7 +61,8 @@ def test_f30_a_dead_server_is_removed_unless_the_quorum_needs_it(cluster, tmp_pa
     assert removal.tokens(client, other.name)
     until(lambda: removal.member_state(client, dead.name) == "absent", 60, f"{dead.name} to be forgotten")
     assert removal.forget(client, dead.name, tmp_path) == []
-    assert not any(removal.gather_facts(client, {}, dead.name, tmp_path)[key] for key in ("token", "policy", "secrets"))
+    left = removal.gather_facts(client, {}, dead.name, tmp_path)
+    assert not (left.token or left.policy or left.secrets)
 
 
 @pytest.mark.parametrize("name", ["", "pi4/", "..", ".", "a/../b", "pi4\n", None])
@@ -96,8 +98,6 @@ def test_a_node_without_secrets_in_its_pillar_uses_its_agents_token(tmp_path):
     assert removal.own_token(given, config) == "of the pillar"
     assert removal.own_token({}, config) == "of the agent"
     assert removal.own_token({}, tmp_path / "none") is None
-    with pytest.raises(ConsulError, match="only the site's master has the management token"):
-        removal.clients({}, given, management=True)
 
 
 @pytest.fixture
@@ -164,21 +164,13 @@ def test_a_removed_node_stops_backups_and_keeps_no_key(tmp_path):
     assert removal.leave_backup(str(units), str(folder)) == []
 
 
-def test_every_function_of_the_module_is_documented(load_modules):
-    modules = load_modules()
-    for name in ("removal", "forget", "leave_consul"):
-        function = modules[f"rpiomega.{name}"]
-        own = [f":param {parameter}:" for parameter in inspect.signature(function).parameters]
-        wanted = (*own, ":return:", ":raises CommandExecutionError:", "CLI Example:")
-        assert [text for text in wanted if text not in function.__doc__] == [], name
-
-
 @pytest.mark.parametrize("function", ["swarm.removal", "swarm.drop"])
 def test_a_node_with_a_numeric_name_is_found(load_modules, monkeypatch, function):
     """Salt's command line converts the name to a number."""
     asked = []
     monkeypatch.setattr(
-        f"omega.cluster.swarm.removal.{'inspect' if 'removal' in function else 'drop'}", lambda *a: asked.append(a)
+        f"omega.cluster.swarm.removal.{'inspect' if 'removal' in function else 'drop'}",
+        lambda *a: asked.append(a) or SwarmRemains(),
     )
     load_modules()[function](3)
     assert asked[0][2] == "3"

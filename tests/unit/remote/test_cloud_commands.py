@@ -13,6 +13,17 @@ from public_keys import public_key
 from omega.board.salt.keys import DeleteKey, read_minion_keys, wait_for_minions
 from omega.cluster.membership import Membership, read_membership
 from omega.cluster.services.service_states import is_swarm_manager
+from omega.cluster.swarm.calls import (
+    drop_entries,
+    read_swarm_remains,
+)
+from omega.cluster.swarm.removal import RemainingEntry
+from omega.master.calls import (
+    disable_minion,
+    forget_node,
+    leave_cluster,
+    read_consul_remains,
+)
 from rpiomega.commands import cli
 from rpiomega.errors import NodeError
 from rpiomega.remote import reach
@@ -66,10 +77,10 @@ class World:
         def consul(*_):
             state = "alive" if self.responds else "failed" if self.is_member else "absent"
             credentials = dict.fromkeys(("token", "policy", "secrets"), self.is_member)
-            return {"address": "", "consul": state, "refused": "", **credentials}
+            return {"address": "", "state": state, "refused": "", **credentials}
 
         def swarm(*_):
-            entries = [{"id": "x", "state": "down", "refused": ""}] if self.is_member else []
+            entries = [RemainingEntry("x", "down", "worker", "active", True, "")] if self.is_member else []
             return {"published": "x" if self.is_member else None, "entries": entries, "data": self.data}
 
         def event(name, result=None):
@@ -82,14 +93,13 @@ class World:
             },
             wait_for_minions: lambda _, given: [] if self.responds else given["names"],
             is_swarm_manager: True,
-            "rpiomega.removal": consul,
-            "swarm.removal": swarm,
+            read_consul_remains: consul,
+            read_swarm_remains: swarm,
             "state.single": event("leave", APPLIED),
             "state.apply": APPLIED,
-            **dict.fromkeys(("rpiomega.leave_consul", "rpiomega.leave_clock", "rpiomega.leave_backup")),
-            **dict.fromkeys(("service.disable", "service.stop"), True),
-            "swarm.drop": event("drop", ["x"]),
-            "rpiomega.forget": event("forget", []),
+            **dict.fromkeys((leave_cluster, disable_minion)),
+            drop_entries: event("drop", ["x"]),
+            forget_node: event("forget", []),
             DeleteKey: event("delete key"),
             "swarm.probe_node": event("task", {"task": "t"}),
         }

@@ -22,7 +22,15 @@ from omega.cluster.secrets.store import Store
 from omega.cluster.services.service_states import is_swarm_manager
 from omega.cluster.swarm import removal
 from omega.cluster.swarm.api import SwarmEntry, SwarmError
+from omega.cluster.swarm.calls import (
+    rotate_ca,
+    rotate_worker_token,
+)
 from omega.cluster.swarm.record import SwarmMembership as Published
+from omega.master.calls import (
+    revoke_node,
+    rotate_consul,
+)
 from omega.system import layout
 from rpiomega.apps import replication
 from rpiomega.commands import cli
@@ -73,11 +81,11 @@ def cluster(tmp_path, monkeypatch):
     fake.results = {
         DeleteKey: None,
         RotateSessionKey: None,
-        "rpiomega.revoke": {"server": False},
+        revoke_node: False,
         "swarm.evict": ["stolen (x)"],
-        "rpiomega.rotate_consul": True,
-        "swarm.rotate_tokens": True,
-        "swarm.rotate_ca": {},
+        rotate_consul: None,
+        rotate_worker_token: None,
+        rotate_ca: None,
     }
 
     def apply_states(node, call):
@@ -117,16 +125,20 @@ def evict(site_file, *arguments, name="stolen"):
     return CliRunner().invoke(cli.main, ["remove", name, "--compromised", "--site", str(site_file), *arguments])
 
 
+def without_nodes(changes):
+    return [change.split(" on ")[0] if isinstance(change, str) else change for change in changes]
+
+
 def test_new_secrets_are_created_only_after_the_node_has_lost_their_channels(cluster, site_file):
     done = evict(site_file, "--yes")
     assert done.exit_code == 0, done.output
-    assert [str(change).split(" on ")[0] for change in cluster.changes[2:]] == [
-        *("rpiomega.revoke", "swarm.evict", *["firewall", "wireguard", "monitoring", "dashboard", "backup.server"] * 2),
-        *("rpiomega.rotate_consul", "consul", "consul", "swarm.rotate_tokens"),
+    assert without_nodes(cluster.changes[2:]) == [
+        *(revoke_node, "swarm.evict", *["firewall", "wireguard", "monitoring", "dashboard", "backup.server"] * 2),
+        *(rotate_consul, "consul", "consul", rotate_worker_token),
     ]
     assert cluster.changes[:2] == [DeleteKey, RotateSessionKey]
     assert BlockNode("stolen") in cluster.sent
-    assert ("rpiomega.rotate_consul", {"rebuild": False}) in cluster.sent
+    assert (rotate_consul, {"rebuild": False}) in cluster.sent
     assert list(load(site_file).nodes) == ["m", "w"]
     assert cluster.served == site_file.read_text()
     for item in ("secret pw", "config c", "photos.key", "db: v"):
@@ -138,8 +150,7 @@ def test_the_password_for_built_images_is_replaced_once_the_node_gets_no_task(cl
     cluster.answers[renew_service_logins] = lambda *_: cluster.changes.append("services")
     monkeypatch.setattr(pull_password, "renew_apps", lambda _: ["shop did not get it"])
     done = evict(site_file, "--yes")
-    last = [change.split(" on ")[0] for change in cluster.changes[-5:]]
-    assert last == ["swarm.rotate_tokens", "delete", "registry", "registry", "services"]
+    assert without_nodes(cluster.changes[-5:]) == [rotate_worker_token, "delete", "registry", "registry", "services"]
     assert done.exit_code == 1 and "shop did not get it" in done.output
 
 
@@ -164,7 +175,7 @@ def test_a_cloud_nodes_name_is_free_only_once_its_instance_is_deleted(cluster, s
     monkeypatch.setenv("RPIOMEGA_CACHE", str(site_file.parent))
     monkeypatch.setattr(driver, "load", lambda *_: provider)
     assert evict(site_file, "--yes").exit_code == 1
-    assert "swarm.rotate_tokens" in cluster.changes and BlockNode("stolen", blocked=False) not in cluster.sent
+    assert rotate_worker_token in cluster.changes and BlockNode("stolen", blocked=False) not in cluster.sent
     assert evict(site_file, "--yes").exit_code == 0
     provider.delete.assert_called_once_with(instance)
     assert [step for step in cluster.sent if isinstance(step, BlockNode)][-1] == BlockNode("stolen", blocked=False)
@@ -173,12 +184,12 @@ def test_a_cloud_nodes_name_is_free_only_once_its_instance_is_deleted(cluster, s
 @pytest.mark.parametrize("evidence", ["site", "swarm", "consul"])
 def test_a_manager_or_consul_server_gets_both_authorities_replaced(cluster, site_file, evidence):
     cluster.answers["swarm.exposure"] = lambda _, call: {**EXPOSURE, "manager": call["manager"] or evidence == "swarm"}
-    cluster.results["rpiomega.revoke"] = {"server": evidence == "consul"}
+    cluster.results[revoke_node] = evidence == "consul"
     if evidence == "site":
         cluster.served = SITE.replace("[worker]", "[manager]")
     assert evict(site_file, "--yes").exit_code == 0
-    assert ("rpiomega.rotate_consul", {"rebuild": True}) in cluster.sent
-    assert cluster.changes[-1] == "swarm.rotate_ca"
+    assert (rotate_consul, {"rebuild": True}) in cluster.sent
+    assert cluster.changes[-1] == rotate_ca
 
 
 @pytest.mark.parametrize("secret", ["local_ca", "dashboard", "registry"])
@@ -188,7 +199,7 @@ def test_each_state_that_installs_a_managers_rotated_secret_is_applied_on_all_no
     paths = [path for path in STATES.rglob("*.sls") if f"rpiomega_secrets:{secret}:" in path.read_text()]
     names = {".".join(path.relative_to(STATES).with_suffix("").parts).removesuffix(".init") for path in paths}
     names.discard("registry.server")  # `registry` includes it
-    after_the_rotation = cluster.changes[cluster.changes.index("rpiomega.rotate_consul") :]
+    after_the_rotation = cluster.changes[cluster.changes.index(rotate_consul) :]
     assert names and {f"{name} on {node}" for name in names for node in ("m", "w")} <= set(after_the_rotation)
 
 
@@ -235,7 +246,7 @@ def test_a_manager_had_the_domains_key_but_not_the_dns_token(cluster, site_file)
     assert "acme/desec" not in output
 
 
-@pytest.mark.parametrize("function", ["rpiomega.revoke", "swarm.evict", "rpiomega.rotate_consul"])
+@pytest.mark.parametrize("function", [revoke_node, "swarm.evict", rotate_consul])
 def test_a_resumed_eviction_rotates_and_reports_what_the_first_run_has_deleted(cluster, site_file, function):
     result, cluster.results[function] = cluster.results[function], CallError("killed", "killed")
     assert evict(site_file, "--yes").exit_code == 1
@@ -245,17 +256,17 @@ def test_a_resumed_eviction_rotates_and_reports_what_the_first_run_has_deleted(c
     cluster.results[function], cluster.changes = result, []
     done = evict(site_file, "--yes")
     assert done.exit_code == 0, done.output
-    assert {"rpiomega.rotate_consul", "consul on w", "swarm.rotate_tokens"} <= set(cluster.changes)
+    assert {rotate_consul, "consul on w", rotate_worker_token} <= set(cluster.changes)
     assert "secret pw" in done.output
     assert "photos.key" in done.output
     # Consul may be split while the rotation is incomplete.
-    assert ("rpiomega.revoke" in cluster.changes) == (function != "rpiomega.rotate_consul")
+    assert (revoke_node in cluster.changes) == (function != rotate_consul)
 
 
 def test_a_node_that_is_off_is_reported_and_delays_no_rotation(cluster, site_file):
     cluster.off.add("w")
     done = evict(site_file, "--yes")
-    assert (done.exit_code, cluster.changes[-2:]) == (1, ["consul on m", "swarm.rotate_tokens"])
+    assert (done.exit_code, cluster.changes[-2:]) == (1, ["consul on m", rotate_worker_token])
     assert "secret pw" in done.output
     cluster.off.clear()
     assert evict(site_file, "--yes").exit_code == 0
@@ -276,7 +287,7 @@ def test_a_node_that_was_removed_earlier_is_treated_as_a_manager(cluster, site_f
     cluster.served = SITE.replace("stolen", "other")
     site_file.write_text(cluster.served)
     assert evict(site_file, "--yes", "--force-dead").exit_code == 0
-    assert ("rpiomega.rotate_consul", {"rebuild": True}) in cluster.sent
+    assert (rotate_consul, {"rebuild": True}) in cluster.sent
 
 
 def test_an_entry_that_shares_its_line_is_refused_with_that_line(cluster, site_file):

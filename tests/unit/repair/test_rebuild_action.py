@@ -22,6 +22,9 @@ from omega.cluster.services.service_states import wait_for_services
 from omega.cluster.swarm_objects import SwarmObject
 from omega.health.facts import damage as node_damage
 from omega.health.facts.swarm import Engine
+from omega.master.calls import (
+    rotate_consul,
+)
 from omega.master.recovery import rebuild as on_node
 from omega.master.recovery.rebuild import RebuildFacts
 from omega.replication import memory
@@ -182,7 +185,7 @@ class Cluster:
             placement.move_label: self._record("label"),
             wait_for_services: SimpleNamespace(services={}),
             "state.apply": self._apply,
-            "rpiomega.rotate_consul": self._record("rotate", True),
+            rotate_consul: self._record("rotate", None),
             "saltutil.refresh_pillar": True,
             "saltutil.is_running": lambda node, _: self.jobs.get(node.remote.name, []),
             "saltutil.term_job": self._record("end"),

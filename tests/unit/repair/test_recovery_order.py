@@ -16,6 +16,9 @@ from omega.backup.master_restore import MasterFile
 from omega.backup.status import BackupState
 from omega.cluster.membership import Membership
 from omega.cluster.services.service_states import wait_for_services
+from omega.cluster.swarm.calls import (
+    is_in_maintenance,
+)
 from omega.system import layout
 from rpiomega.backup import restore_call as restore
 from rpiomega.backup.archive import content, live
@@ -104,7 +107,7 @@ def cluster(monkeypatch):
     monkeypatch.setattr(KeyRevocation, "_run", cluster.record("b2_key"))
     monkeypatch.setattr(apply.Bootstrap, "run", bootstrap)
     monkeypatch.setattr(apply, "accept", lambda _session, bulk: bulk.run(lambda row: None, None))
-    monkeypatch.setattr(run, "connect_manager", lambda _session, avoid: (avoid, FakeNode({"swarm.maintenance": {}})))
+    monkeypatch.setattr(run, "connect_manager", lambda _session, avoid: (avoid, FakeNode({is_in_maintenance: False})))
     for method in ("wait_offline", "revoke", "trust", "reconnect_minions", "apply", "finish"):
         monkeypatch.setattr(run.Replacement, f"_{method}", cluster.record(method))
     return cluster

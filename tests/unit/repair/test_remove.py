@@ -10,6 +10,18 @@ from omega.board.formula.site_files import SiteFiles
 from omega.board.salt.keys import DeleteKey, read_minion_keys, wait_for_minions
 from omega.cluster.membership import Membership, read_membership
 from omega.cluster.services.service_states import is_swarm_manager
+from omega.cluster.swarm.calls import (
+    drop_entries,
+    read_swarm_remains,
+)
+from omega.cluster.swarm.removal import RemainingEntry, SwarmRemains
+from omega.master.calls import (
+    disable_minion,
+    forget_node,
+    leave_cluster,
+    read_consul_remains,
+)
+from omega.master.removal import ConsulRemains
 from rpiomega.commands import cli
 from rpiomega.errors import CallError, Refused
 from rpiomega.remote import reach
@@ -25,7 +37,7 @@ rpiomega:
 DOWN = {"id": "x", "state": "down", "role": "worker", "availability": "active", "recorded": True, "refused": ""}
 READY = {**DOWN, "state": "ready"}
 LAST_MANAGER = {**DOWN, "role": "manager", "refused": "the quorum would be lost"}
-GONE = {"address": "", "consul": "absent", "refused": "", "token": False, "policy": False, "secrets": False}
+GONE = {"address": "", "state": "absent", "refused": "", "token": False, "policy": False, "secrets": False}
 
 
 @pytest.fixture
@@ -51,28 +63,28 @@ def test_bad_input_fails_before_any_request(site_file, arguments):
 
 
 def facts(responds=False, entries=(), published="x", data=None, **consul):
-    swarm = {"published": published, "entries": list(entries), "data": data or {}}
-    return NodeRemovalFacts(True, responds, {**GONE, **consul}, swarm)
+    swarm = SwarmRemains(published, [RemainingEntry(**entry) for entry in entries], data or {})
+    return NodeRemovalFacts(True, responds, ConsulRemains(**{**GONE, **consul}), swarm)
 
 
 @pytest.mark.parametrize(
     ("node", "option", "kind"),
     [
-        (facts(True, [READY], consul="alive"), None, None),
-        (facts(entries=[DOWN], consul="failed"), None, "unreachable"),
-        (facts(entries=[DOWN], consul="failed"), "force_dead", None),
+        (facts(True, [READY], state="alive"), None, None),
+        (facts(entries=[DOWN], state="failed"), None, "unreachable"),
+        (facts(entries=[DOWN], state="failed"), "force_dead", None),
         (facts(entries=[READY]), "force_dead", "alive"),
-        (facts(consul="alive"), "force_dead", "alive"),
-        (facts(entries=[LAST_MANAGER], consul="failed"), "force_dead", "quorum"),
+        (facts(state="alive"), "force_dead", "alive"),
+        (facts(entries=[LAST_MANAGER], state="failed"), "force_dead", "quorum"),
         (facts(True, refused="only 1 healthy"), None, "quorum"),
         (facts(True, [READY], data={"db": "volume db"}), None, "data"),
         (facts(True, [READY], data={"db": "volume db"}), "reset", None),
         (facts(entries=[DOWN], data={"db": "volume db"}), "force_dead", None),
-        (facts(entries=[DOWN], published="", consul="left", token=True), None, None),  # an interrupted removal
+        (facts(entries=[DOWN], published="", state="left", token=True), None, None),  # an interrupted removal
         (facts(True), "replace", "responds"),
         (facts(entries=[READY]), "replace", "alive"),
-        (facts(entries=[LAST_MANAGER], consul="failed"), "replace", None),
-        (facts(consul="failed", refused="only 1 healthy"), "replace", "quorum"),
+        (facts(entries=[LAST_MANAGER], state="failed"), "replace", None),
+        (facts(state="failed", refused="only 1 healthy"), "replace", "quorum"),
     ],
 )
 def test_preflight(node, option, kind):
@@ -94,9 +106,9 @@ def cluster(tmp_path, monkeypatch):
             read_membership: Membership(["m"]),
             read_minion_keys: {"old": {"accepted": "aa:bb"}},
             wait_for_minions: [],
-            "rpiomega.removal": {**GONE, "address": "192.168.1.12", "consul": "alive", "token": True},
+            read_consul_remains: {**GONE, "address": "192.168.1.12", "state": "alive", "token": True},
             is_swarm_manager: True,
-            "swarm.removal": {"published": "x", "entries": [READY], "data": {}},
+            read_swarm_remains: {"published": "x", "entries": [READY], "data": {}},
         }
     ).install(monkeypatch)
     fake.changes, fake.marks = [], {"192.168.1.10": "m", "192.168.1.11": "w", "192.168.1.12": "old"}
@@ -104,13 +116,10 @@ def cluster(tmp_path, monkeypatch):
         SiteFiles: None,
         "state.single": {"state": {"result": True, "comment": "left"}},
         "state.apply": {"state": {"result": True}},
-        "rpiomega.leave_consul": "left",
-        "rpiomega.leave_clock": [],
-        "rpiomega.leave_backup": [],
-        "service.disable": True,
-        "service.stop": True,
-        "swarm.drop": ["x"],
-        "rpiomega.forget": [],
+        leave_cluster: None,
+        disable_minion: None,
+        drop_entries: ["x"],
+        forget_node: [],
         DeleteKey: None,
     }
     for key, result in results.items():
@@ -133,38 +142,34 @@ def test_the_node_leaves_before_its_credentials_are_revoked(cluster, site_file):
     assert cluster.changes[:-3] == [
         ("m", SiteFiles),
         ("old", "state.single"),
-        ("old", "rpiomega.leave_consul"),
-        ("old", "rpiomega.leave_clock"),
-        ("old", "rpiomega.leave_backup"),
+        ("old", leave_cluster),
         ("old", "state.apply"),
-        ("old", "service.disable"),
-        ("old", "service.stop"),
-        ("m", "swarm.drop"),
-        ("m", "rpiomega.forget"),
+        ("old", disable_minion),
+        ("m", drop_entries),
+        ("m", forget_node),
     ]
     assert sorted(cluster.changes[-3:-1]) == [("m", "state.apply"), ("w", "state.apply")]  # the firewalls
     assert cluster.changes[-1] == ("m", DeleteKey)
-    assert ("swarm.drop", {"node": "old", "dead": False}) in cluster.sent
+    assert (drop_entries, {"node": "old", "dead": False}) in cluster.sent
     assert "rpiomega reset old --at 192.168.1.12" in done.output
 
 
 def test_a_dead_node_is_not_contacted(cluster, site_file):
     cluster.answers[wait_for_minions] = ["old"]
-    cluster.answers["rpiomega.removal"]["consul"] = "failed"
-    cluster.answers["swarm.removal"]["entries"] = [DOWN]
+    cluster.answers[read_consul_remains]["state"] = "failed"
+    cluster.answers[read_swarm_remains]["entries"] = [DOWN]
     del cluster.marks["192.168.1.12"]
     assert call(site_file, "old", "--yes", "--force-dead").exit_code == 0
     firewalls = ["state.apply", "state.apply"]
-    assert [key for _, key in cluster.changes] == [SiteFiles, "swarm.drop", "rpiomega.forget", *firewalls, DeleteKey]
-    assert ("swarm.drop", {"node": "old", "dead": True}) in cluster.sent
+    assert [key for _, key in cluster.changes] == [SiteFiles, drop_entries, forget_node, *firewalls, DeleteKey]
+    assert (drop_entries, {"node": "old", "dead": True}) in cluster.sent
 
 
-@pytest.mark.parametrize("function", ["rpiomega.leave_consul", "swarm.drop", "rpiomega.forget"])
-def test_rejected_arguments_are_not_reported_as_success(cluster, site_file, function):
-    """A minion with outdated modules rejects the arguments of a newer workstation."""
-    cluster.answers[function] = CallError("invalid_arguments", f"{function}: unexpected keyword argument")
+@pytest.mark.parametrize("function", [leave_cluster, drop_entries, forget_node])
+def test_a_failed_call_ends_the_removal(cluster, site_file, function):
+    cluster.answers[function] = CallError("killed", "it was killed")
     done = call(site_file, "old", "--yes")
-    assert (done.exit_code, done.exception.__cause__.kind) == (1, "invalid_arguments")
+    assert (done.exit_code, done.exception.__cause__.kind) == (1, "killed")
     assert cluster.sent[-1][0] == function
 
 
@@ -181,8 +186,8 @@ def test_a_dry_run_changes_nothing(cluster, site_file):
 def test_a_node_that_is_already_removed_changes_nothing(cluster, site_file):
     cluster.answers |= {
         read_minion_keys: {"old": {}},
-        "rpiomega.removal": GONE,
-        "swarm.removal": {"published": None, "entries": []},
+        read_consul_remains: GONE,
+        read_swarm_remains: {"published": None, "entries": []},
     }
     assert (call(site_file, "old", "--yes").exit_code, cluster.changes) == (0, [])
 
@@ -194,7 +199,7 @@ def test_another_machine_at_the_advertised_address_is_not_touched(cluster, site_
 
 
 def test_a_refused_removal_does_not_update_the_masters_site_file(cluster, site_file):
-    cluster.answers["rpiomega.removal"]["refused"] = "it is the last server"
+    cluster.answers[read_consul_remains]["refused"] = "it is the last server"
     done = call(site_file, "old", "--yes")
     assert (done.exception.__cause__.kind, cluster.changes) == ("quorum", [])
 

@@ -15,6 +15,16 @@ from omega.board.salt.keys import DeleteKey, read_minion_keys, wait_for_minions
 from omega.cluster.membership import Membership, read_membership
 from omega.cluster.reset import DeleteNodeData, Disconnect, Remains, RemoveSalt, SnapshotConsul, read_remains
 from omega.cluster.services.service_states import is_swarm_manager
+from omega.cluster.swarm.calls import (
+    drop_entries,
+    read_swarm_remains,
+)
+from omega.master.calls import (
+    disable_minion,
+    forget_node,
+    leave_cluster,
+    read_consul_remains,
+)
 from omega.system import layout, mounts, process
 from omega.system.errors import Failure
 from rpiomega.commands import cli
@@ -30,7 +40,7 @@ rpiomega:
     m: {address: 192.168.1.10, roles: [master, manager]}
     w: {address: 192.168.1.11}
 """
-FORGOTTEN = {"address": "", "consul": "absent", "refused": "", "token": False, "policy": False, "secrets": False}
+FORGOTTEN = {"address": "", "state": "absent", "refused": "", "token": False, "policy": False, "secrets": False}
 BLANK = Membership([])
 SUCCESS = {"state": {"result": True, "comment": "done"}}
 LOCAL_RESET = [Disconnect, "state.apply", RemoveSalt]
@@ -42,16 +52,16 @@ def cluster(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     site_file = tmp_path / "site.sls"
     site_file.write_text(SITE)
-    entry = {"id": "x", "state": "ready", "refused": ""}
+    entry = {"id": "x", "state": "ready", "role": "worker", "availability": "active", "recorded": True, "refused": ""}
     fake = FakeNode(
         {
             read_membership: lambda node, _: fake.boards[node.remote.name],
             read_remains: Remains({"/var/lib/docker": "volumes"}),
             read_minion_keys: {"w": {"accepted": "aa:bb"}},
             wait_for_minions: [],
-            "rpiomega.removal": {**FORGOTTEN, "consul": "alive"},
+            read_consul_remains: {**FORGOTTEN, "state": "alive"},
             is_swarm_manager: True,
-            "swarm.removal": {"published": "x", "entries": [entry], "data": {}},
+            read_swarm_remains: {"published": "x", "entries": [entry], "data": {}},
         }
     ).install(monkeypatch)
     fake.changes, fake.off = [], set()
@@ -59,9 +69,9 @@ def cluster(tmp_path, monkeypatch):
     results = {
         **dict.fromkeys([SnapshotConsul, Disconnect, DeleteNodeData, RemoveSalt, DeleteKey]),
         **dict.fromkeys(["state.apply", "state.single"], SUCCESS),
-        **dict.fromkeys(["service.disable", "service.stop"], True),
-        **{f"rpiomega.{name}": [] for name in ("leave_consul", "leave_clock", "leave_backup", "forget")},
-        "swarm.drop": ["x"],
+        **dict.fromkeys([leave_cluster, disable_minion]),
+        forget_node: [],
+        drop_entries: ["x"],
     }
     for key, result in results.items():
         fake.answers[key] = lambda node, _, key=key, result=result: (
@@ -125,7 +135,7 @@ def test_an_interrupted_reset_resumes(cluster):
 
 def test_a_node_that_was_removed_is_reset_by_its_address(cluster):
     cluster.answers.update(
-        {read_minion_keys: {"old": {}}, "rpiomega.removal": FORGOTTEN, "swarm.removal": {"entries": []}}
+        {read_minion_keys: {"old": {}}, read_consul_remains: FORGOTTEN, read_swarm_remains: {"entries": []}}
     )
     done = cluster.reset("old", "--at", "192.168.1.12", "--yes")
     assert done.exit_code == 0, done.output
@@ -137,7 +147,7 @@ def test_a_node_that_was_removed_is_reset_by_its_address(cluster):
 def test_without_its_master_a_node_needs_force(cluster, master):
     if master == "off":
         cluster.off.add("m")
-    cluster.answers["rpiomega.removal"] = CallError("no_salt", "Salt is not installed")
+    cluster.answers[read_consul_remains] = CallError("no_salt", "Salt is not installed")
     assert (error(cluster.reset("w", "--yes")).kind, cluster.changes) == ("cluster", [])
     assert cluster.reset("w", "--yes", "--force").exit_code == 0
     assert cluster.changes == [("w", key) for key in LOCAL_RESET]

@@ -3,7 +3,7 @@ Finish a formula update once no job is running: sync the minions' modules, and r
 
 The script waits because `salt` reports a job as lost if the master restarts, and because modules must not be replaced
 during an apply. `state.apply NAME` does not sync, so without this script a node would run new states with old modules.
-It asks the minions, so it also sees what the workstation runs with ``salt-call``, such as a drain.
+It asks the minions, so it also sees what the workstation runs with ``salt-call``, such as a deployment.
 `formula.followed` starts it in a transient unit (systemd-run(1)), whose journal has the output::
 
       python -I omega/board/formula/finish.py MASTER_CONFIG SERVICE

@@ -73,7 +73,7 @@ def _overlap(first: str, second: str) -> bool:
 
 @dataclass
 class RecordPeers(Step[dict[str, TunnelPeer]]):
-    """Records nodes of the tunnel on the master; returns all records. `rpiomega.forget` deletes a record."""
+    """Records nodes of the tunnel on the master; returns all records. A node's removal deletes a record."""
 
     step_name = "tunnel_peers"
 

@@ -6,6 +6,7 @@ import base64
 import json
 import logging
 import os
+from collections.abc import Callable
 
 from omega.cluster.consul.client import Client, ConsulError
 from omega.system import files, layout
@@ -14,15 +15,16 @@ FILE = os.path.basename(layout.CONSUL_EXPORT)  # in the master's Consul secrets,
 log = logging.getLogger(__name__)
 
 
-def export_keys(client: Client, folder: str) -> None:
+def export_keys(connect: Callable[[], Client], folder: str) -> None:
     """
     Save all keys to FILE in `folder`. An export that has not been imported yet is kept: its cluster may be gone.
 
-    :param client: with the management token
+    :param connect: returns a client with the management token, which may be gone too
     """
     path = os.path.join(folder, FILE)
     if os.path.exists(path):
         return
+    client = connect()
     client.wait_ready()
     query = [("recurse", "1"), ("consistent", "1")]
     items = client.clone(timeout=60).request("get", "/v1/kv/", query, action="exporting the keys", accept=(200, 404))[1]

@@ -94,6 +94,11 @@ def parse_time(text: str) -> datetime.datetime:
     return found if found.tzinfo else found.replace(tzinfo=datetime.timezone.utc)
 
 
+def details(reason: str, until: str, by: str) -> dict[str, str]:
+    """Return the user's part of a maintenance record. Raise as `parse_end`."""
+    return {"reason": " ".join(reason.split()), "until": parse_end(until), "by": by}
+
+
 def parse_end(text: str) -> str:
     """
     Return the end of a maintenance in the record's format; "" if `text` is empty.

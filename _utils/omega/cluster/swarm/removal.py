@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Collection, Mapping
-from typing import Any
+from dataclasses import dataclass, field
+from typing import Any, Optional
 
 from omega.cluster.swarm import maintenance, owner
 from omega.cluster.swarm.api import MANAGER, WORKER, Change, Engine, SwarmEntry, SwarmError, demotion_problem
@@ -16,36 +17,55 @@ DEMOTION_TIMEOUT = 30.0  # seconds to wait until a demoted manager has left Raft
 EVICTION_ROUNDS = 4
 
 
-def inspect(engine: Engine, store: SwarmStore, name: str) -> dict[str, Any]:
-    """
-    Return what the swarm and Consul still hold of the node `name`.
+@dataclass(frozen=True)
+class RemainingEntry:
+    """An entry in the swarm's node list that has a node's name.
 
-    :param engine: the engine of a manager
-    :return: dict: cluster_id; published (its NodeID, "" if it has left, None if Consul has no key); data ({service:
-        description} of data that exists only on this node); entries (list of dicts: id, state, role, availability,
-        recorded: the node itself published this NodeID, refused: why it cannot be demoted, or "")
+    :param recorded: the node itself has published this NodeID
+    :param refused: why it cannot be demoted, or ""
     """
+
+    id: str
+    state: str
+    role: str
+    availability: str
+    recorded: bool
+    refused: str
+
+
+@dataclass(frozen=True)
+class SwarmRemains:
+    """What the swarm and Consul still hold of a node; by default, nothing.
+
+    :param published: its NodeID; "" if it has left, None if Consul has no key for it
+    :param data: {service: description} of the data that exists only on this node
+    """
+
+    published: Optional[str] = None
+    entries: list[RemainingEntry] = field(default_factory=list)
+    data: dict[str, str] = field(default_factory=dict)
+    cluster_id: str = ""
+
+
+def inspect(engine: Engine, store: SwarmStore, name: str) -> SwarmRemains:
+    """Return what is left of the node `name`, as the `engine` of a manager sees it."""
     published = store.snapshot().published
-    entry = published.get(name)
-    own = entry or SwarmMembership()
+    membership = published.get(name)
     nodes = engine.nodes()
     entries = [node for node in nodes if (_owner_name(published, node) or node.hostname) == name]
-    return {
-        "data": _data(engine, entries),
-        "cluster_id": engine.local().cluster_id,
-        "published": None if entry is None else own.node_id,
-        "entries": [
-            {
-                "id": node.id,
-                "state": node.state,
-                "role": node.role,
-                "availability": node.availability,
-                "recorded": _owner_name(published, node) == name,
-                "refused": demotion_problem(nodes, node.id) if node.role == MANAGER else "",
-            }
-            for node in entries
-        ],
-    }
+    remaining = [
+        RemainingEntry(
+            id=node.id,
+            state=node.state,
+            role=node.role,
+            availability=node.availability,
+            recorded=_owner_name(published, node) == name,
+            refused=demotion_problem(nodes, node.id) if node.role == MANAGER else "",
+        )
+        for node in entries
+    ]
+    node_id = None if membership is None else membership.node_id
+    return SwarmRemains(node_id, remaining, _data(engine, entries), engine.local().cluster_id)
 
 
 def _data(engine: Engine, entries: list[SwarmEntry]) -> dict[str, str]:
