@@ -27,7 +27,7 @@ from omega.plans.base import Operation, Plan, Question
 from omega.plans.cluster import Cluster
 from omega.plans.deploy import describe_changes
 from omega.plans.facts import read_images, reconcile
-from omega.plans.move import target_problems, with_host_disks
+from omega.plans.move_data import target_problems, with_host_disks
 from omega.plans.operations import AssignNode, Release
 from omega.system import units
 from omega.system.errors import BadInput, Failure, Refused

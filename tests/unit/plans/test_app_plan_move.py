@@ -35,7 +35,8 @@ from omega.apps.model.trees import Tree
 from omega.apps.run.preflight import NodeReport
 from omega.apps.run.replicas import AUTO, PoolState, Replicas, ReplicaState
 from omega.plans import copier
-from omega.plans.move import MoveFacts, NodeFacts, plan_move, prepare
+from omega.plans.move import prepare
+from omega.plans.move_data import MoveFacts, NodeFacts, plan_move
 from omega.system.errors import BadInput, Failure, Refused
 
 EMPTY = DirectoryState(FOLDER, free=2**40)
