@@ -24,7 +24,16 @@ import restic_program
 import restic_repository
 
 from omega.apps.data import shadow_upload
-from omega.apps.run import journal, preflight, readiness, recovery, requirements, start_failure, supervisor, urls
+from omega.apps.run import (
+    journal,
+    preflight,
+    readiness,
+    recovery,
+    requirements,
+    start_failure,
+    starter,
+    urls,
+)
 from omega.apps.run.runtime import App
 from omega.board.docker import engine
 from omega.repository import restic
@@ -200,17 +209,17 @@ class World:
                 requirements.set_idle(app, False)
         elif not is_wanted and (node, app) in self.tasks:
             with self.daemon(node):
-                supervisor.stop(App(app))
+                starter.stop(App(app))
             self.engine.remove_supervisor(app)
             del self.tasks[node, app]
 
     def _supervise(self, node, app):
-        """Make one pass through the loop of `supervisor.start`."""
+        """Make one pass through the loop of `starter.start`."""
         if self.tasks.get((node, app), True):
             return
         with self.daemon(node):
             try:
-                supervisor.start_once(App(app))
+                starter.start_once(App(app))
                 self.tasks[node, app] = True
             except Failure as error:
                 start_failure.write(app, error)

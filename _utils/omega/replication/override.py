@@ -13,7 +13,7 @@ import secrets
 from dataclasses import replace
 
 from omega.apps.model import naming
-from omega.apps.run import supervisor
+from omega.apps.run import starter
 from omega.apps.run.replicas import ReplicationError
 from omega.apps.run.runtime import App, engine
 from omega.replication import host, memory, peers
@@ -72,7 +72,7 @@ class Override:
         if not (self._has_started and os.path.isdir(naming.gate_of(self.app.name))):
             self._has_started = False
             _create_volumes(self.app)
-            supervisor.start_once(self.app)
+            starter.start_once(self.app)
             self._has_started = True
         self._routes.serve()
 

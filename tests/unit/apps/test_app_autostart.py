@@ -11,7 +11,7 @@ from simulated_docker import SimulatedNode, version_of
 
 from omega.apps.migrate import departure
 from omega.apps.model import naming
-from omega.apps.run import assignment, autostart, control, journal, recovery, release, supervisor, watcher
+from omega.apps.run import assignment, autostart, control, journal, recovery, release, starter, supervisor, watcher
 from omega.apps.run.release import ReleaseOptions
 from omega.board.formula import revisions
 from omega.system import consul_agent, dockerd, files, layout, local_api
@@ -36,7 +36,7 @@ class Boot:
         self._engine = local_api.request
         clock = SimpleNamespace(monotonic=lambda: self.now, sleep=self._sleep)
         monkeypatch.setattr(autostart, "time", clock)
-        monkeypatch.setattr(supervisor, "time", clock)
+        monkeypatch.setattr(starter, "time", clock)
         monkeypatch.setattr(assignment, "time", clock)
         assignment._was_board_removed.cache_clear()
         monkeypatch.setattr(supervisor.signal, "signal", lambda *_: None)
@@ -61,7 +61,7 @@ class Boot:
         """Boot, and call each event LATE seconds after the last. Then a supervisor appears, if the node still waits."""
         self._events = [*events, self.node.add_supervisor]
         self._next_event = self.now + LATE
-        autostart.look_after(self.node.app)
+        autostart.keep_started(self.node.app)
 
     def assign_to(self, hostname):
         self.keys = {consul_agent.DATA_HOLDERS: {naming.label_of("shop"): hostname}}
@@ -246,16 +246,16 @@ def test_the_program_can_ask_its_peers_for_as_long_as_an_app_needs_it():
     """In a process of its own: Python starts no pool of threads after the main thread has ended."""
     script = """
 import threading
-from omega.apps.run import autostart; from omega.apps.run import runtime
+from omega.apps.run import autostart, runtime
 from omega.board.formula import revisions
 
-def look_after(_app):
+def keep_started(_app):
     threading.main_thread().join(0.5)
     print(revisions.ask_peers(revisions.Applied(peers=["peer"])))
 
 revisions._ask = lambda address, _key: address
 runtime.app_names = lambda: ["shop"]
-autostart.look_after = look_after
+autostart.keep_started = keep_started
 autostart.main()
 """
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=False, timeout=60)

@@ -20,7 +20,7 @@ from omega.apps.data import backends, file_servers, kept, model, proposals, scop
 from omega.apps.data.model import BACKUP, COPY, DISPLACED, FAILED, LIFETIME, ROLLBACK, UPDATE
 from omega.apps.migrate import rsync
 from omega.apps.model import naming, ownership
-from omega.apps.run import control, journal, recovery, release, supervisor
+from omega.apps.run import control, journal, recovery, release, starter
 from omega.apps.run.release import ReleaseOptions
 from omega.apps.run.runtime import App, AppError
 from omega.backup import releases, retention
@@ -285,9 +285,9 @@ def test_after_a_power_cut_at_any_step_a_version_runs_on_its_own_data(tmp_path_f
                 break
             phases.add(journal.phase("shop"))
             with contextlib.suppress(Failure):
-                supervisor.start_once(node.app)
+                starter.start_once(node.app)
             recovery.attempt("shop")
-            supervisor.start_once(node.app)
+            starter.start_once(node.app)
 
             (running,) = node.running - {"db"}
             assert node.app.installed() == version_of(running)

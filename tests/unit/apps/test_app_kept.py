@@ -13,7 +13,7 @@ from omega.apps.data.model import ASIDE, BACKUP, COPY, DISPLACED, FAILED, RESTOR
 from omega.apps.migrate import departure
 from omega.apps.model.ownership import LIBRARY, OWN
 from omega.apps.model.trees import Tree
-from omega.apps.run import control, release, supervisor
+from omega.apps.run import control, release, starter
 from omega.apps.run.release import ReleaseOptions
 from omega.system import files, layout
 from omega.system.errors import Failure
@@ -188,7 +188,7 @@ def test_a_restore_ends_a_rollback_that_cannot_finish_and_no_version_starts_on_w
     monkeypatch.setattr(backends.LocalCopy, "restore", fail)
     update("crashing")
     release.receive(version_of("old"), stage(node, version_of("old")))
-    supervisor.start_once(node.app)
+    starter.start_once(node.app)
     assert node.running == {"db", "old"}
     assert [item.version for item in kept_of(RESTORE)] == [""]
 
@@ -198,7 +198,7 @@ def test_nothing_starts_an_app_that_is_leaving_its_node(node):
     departure.begin("shop", "b")
     commands = [
         lambda: control.start("shop", [], 0, restart=True),
-        lambda: supervisor.start_once(node.app),
+        lambda: starter.start_once(node.app),
         lambda: update("new"),
     ]
     for command in commands:

@@ -17,7 +17,7 @@ import yaml
 from stored_formats import EXAMPLES
 
 from omega.apps.data import store as checkpoints
-from omega.apps.run import assignment, inspection, journal, runtime, supervisor
+from omega.apps.run import assignment, inspection, journal, runtime, starter
 from omega.board.site import file as site_file
 from omega.replication.daemon import Daemon
 from omega.replication.protocol import Timing
@@ -158,7 +158,7 @@ def test_a_newer_app_does_not_start_and_its_state_says_why(name):
     example = BY_NAME[name]
     place_newer(example)
     with pytest.raises(formats.NewerFormat):
-        supervisor.start_once(runtime.App("blog"))
+        starter.start_once(runtime.App("blog"))
     assert example.file in inspection.states()["blog"].problem
     assert journal.apps() or runtime.versions(skip_unreadable=True) == []  # as for the start of another app
 

@@ -8,7 +8,7 @@ import pytest
 from fake_app import APP, LAST_WRITE
 from simulated_managers import TIMING, Cluster
 
-from omega.apps.run import lease, supervisor
+from omega.apps.run import lease, starter
 from omega.apps.run.replicas import AUTO, MANUAL, ReplicationError
 from omega.apps.run.runtime import App
 from omega.replication import kept
@@ -23,7 +23,7 @@ OLD_VERSION = fake_app.version(AUTO, "diary:0")
 def cluster(short_folder, monkeypatch):
     cluster = Cluster(short_folder, monkeypatch)
     cluster.starts = []
-    monkeypatch.setattr(supervisor, "start_once", lambda _: cluster.starts.append(cluster.current))
+    monkeypatch.setattr(starter, "start_once", lambda _: cluster.starts.append(cluster.current))
     monkeypatch.setattr(kept, "until", functools.partial(polling.until, clock=lease.now, sleep=cluster.run))
     cluster.managers["a"].create_plain_folder("", "first")
     cluster.managers["a"].call("enable", mode=AUTO)

@@ -1,9 +1,9 @@
 """
 Starts this node's apps while Swarm gives them no supervisor, as without a leader or with an expired certificate.
 
-systemd runs this module after each start of dockerd (salt/apps/autostart.sls). It looks after an app until a supervisor
-takes over, or until it learns that the app no longer belongs here; see `assignment`. Replicated apps need their lease,
-and so a quorum.
+systemd runs this module after each start of dockerd (salt/apps/autostart.sls). It keeps an app started until a
+supervisor takes over, or until it learns that the app no longer belongs here; see `assignment`. Replicated apps need
+their lease, and so a quorum.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import threading
 import time
 
 from omega.apps.model import naming
-from omega.apps.run import assignment, runtime, start_reserve, supervisor
+from omega.apps.run import assignment, runtime, starter
 from omega.apps.run.runtime import App
 from omega.system import events, files
 from omega.system.errors import Cancelled, Failure
@@ -30,7 +30,7 @@ def is_in_charge(app: App) -> bool:
     return files.locked(f"{app.runtime}/{LOCK}") and assignment.is_remembered(app.name)
 
 
-def look_after(app: App) -> None:
+def keep_started(app: App) -> None:
     """Keep an app started for as long as it `_needs_autostart`. Raise Failure or OSError."""
     deadline = time.monotonic() + GRACE_PERIOD
     while time.monotonic() < deadline:
@@ -49,8 +49,8 @@ def look_after(app: App) -> None:
         try:
             while True:
                 log.warning("%s: starting it without a supervisor", app.name)
-                start_reserve.release_if_full()
-                supervisor.start(app, pause)
+                starter.release_reserve_if_full()
+                starter.start(app, pause)
                 # When a disk fails, `omega.apps.run.watcher` closes the gate, and then stops the app.
                 while os.path.isdir(naming.gate_of(app.name)) or app.interruptions():
                     pause(POLL_INTERVAL)
@@ -77,7 +77,7 @@ def _give_up(app: App, cause: str) -> None:
         if not version or app.is_supervised():  # Swarm knows better than its copy in Consul
             return
         has_run = os.path.isdir(naming.gate_of(app.name))
-        supervisor.stop_for_good(app, version)
+        starter.stop_for_good(app, version)
     log.warning("%s: it does not belong on this node: %s", app.name, cause)
     if has_run:
         events.record(f"{app.name} was stopped, because {cause}; its data on this node is kept", "warning")
@@ -86,7 +86,7 @@ def _give_up(app: App, cause: str) -> None:
 def _run(name: str) -> None:
     while True:
         try:
-            look_after(App(name, time.sleep))
+            keep_started(App(name, time.sleep))
         except (Failure, OSError) as error:
             log.error("%s: %s", name, error)
             time.sleep(POLL_INTERVAL)

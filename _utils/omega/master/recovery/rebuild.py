@@ -13,7 +13,7 @@ from typing import Any, Optional
 from omega.agent import api
 from omega.agent.board import Board
 from omega.apps.records import record_store
-from omega.apps.run import replicas, runtime, supervisor
+from omega.apps.run import replicas, runtime, starter
 from omega.apps.run.placement import NodeDetails
 from omega.cluster import swarm_objects
 from omega.cluster.swarm_objects import SwarmObject
@@ -160,7 +160,7 @@ def _suspend_replication(board: Board) -> None:
 def start_app(name: str) -> str:
     """Start an app now, without the grace period of `omega.apps.run.autostart`. Return why it has not, or ""."""
     try:
-        supervisor.start_once(runtime.App(name))
+        starter.start_once(runtime.App(name))
     except Failure as error:
         return error.message
     return ""
@@ -171,7 +171,7 @@ def stop_app(name: str) -> None:
     app = runtime.App(name)
     with app.locked():
         if version := app.installed_unless_damaged():
-            supervisor.stop_for_good(app, version)
+            starter.stop_for_good(app, version)
 
 
 def allow_new_consul(board: Board, replica_records: dict[str, Record]) -> None:
