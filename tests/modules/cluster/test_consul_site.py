@@ -8,6 +8,7 @@ import subprocess
 import sys
 import threading
 import time
+from types import SimpleNamespace
 
 import pytest
 from consul_server import wait_voters
@@ -222,10 +223,11 @@ def test_checks_are_critical_until_the_first_report_and_after_reports_stop(site)
 
 @pytest.mark.long
 def test_the_feeder_detects_a_stopped_frozen_or_healthy_engine(feeder, monkeypatch, tmp_path):
-    monkeypatch.setattr(feeder, "unit_state", lambda unit: "active" if unit == "docker" else "inactive")
+    states = {"docker": "active\n", "salt-minion": "inactive\n"}
+    monkeypatch.setattr(feeder.systemctl, "query", lambda _verb, unit: SimpleNamespace(stdout=states[unit]))
     assert feeder.probe("docker") == ("passing", "docker.service is active")
     assert feeder.probe("salt-minion") == ("warning", "salt-minion.service is inactive")
-    monkeypatch.setattr(feeder, "DOCKER_SOCKET", str(tmp_path / "none"))
+    monkeypatch.setattr(feeder.dockerd, "SOCKET", str(tmp_path / "none"))
     status, why = feeder.probe("docker")
     assert status == "critical"
     assert str(tmp_path / "none") in why

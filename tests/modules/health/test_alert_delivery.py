@@ -151,6 +151,7 @@ def test_only_a_damaged_history_is_set_aside_if_prometheus_does_not_start(
     monkeypatch.setattr(
         watchdog, "prometheus", types.SimpleNamespace(query=mock.Mock(side_effect=ConnectionError), FRESH_SAMPLES="")
     )
+    monkeypatch.setattr(watchdog, "systemctl", mock.Mock())
     monkeypatch.setattr(watchdog, "NOTIFICATION_LOG", str(tmp_path / "nflog"))
     repair = watchdog.Repair(str(history))
     repair.step(0)

@@ -193,6 +193,12 @@ def test_without_a_quorum_the_last_known_apps_are_down_and_a_running_one_opens()
     assert data.shortcuts(page.render(snapshot, live=False)) == {"notes": "https://notes.local", "shop": "#app-shop"}
 
 
+def test_without_a_quorum_an_app_of_which_only_an_idle_copy_is_left_is_down():
+    snapshot = data.snapshot(["pi-1", "pi-3"])
+    snapshot.cluster.facts["pi-2"].apps["notes"].services["web"] = ServiceState("down")
+    assert tiles(snapshot)["notes"].state.value == "Down"
+
+
 def with_worker(web, worker, silent=""):
     """Return a snapshot in which the app notes has two services in these states."""
     reported = data.facts()

@@ -8,7 +8,6 @@ import platform
 import re
 import socket
 import statistics
-import subprocess
 import tempfile
 import time
 from urllib.parse import urlsplit
@@ -145,7 +144,7 @@ def _output(board: Board, *argv: str) -> str:
 def _certificates() -> dict[str, float]:
     """Return the expiries up to the first unreadable file, like the metrics."""
     found: dict[str, float] = {}
-    with contextlib.suppress(OSError, ValueError, LookupError, subprocess.SubprocessError):
+    with contextlib.suppress(OSError, ValueError, LookupError):
         found.update(certificates.expiries())
     return found
 

@@ -6,10 +6,11 @@ import functools
 import glob
 import json
 import re
-import subprocess
 from collections.abc import Iterator
 from datetime import datetime, timezone
 from pathlib import Path
+
+from omega.system import process
 
 TIMEOUT = 10.0  # seconds
 # {kind: its files}, in consul.config_dir and ingress.dynamic_dir of salt/rpiomega/defaults.yaml
@@ -26,7 +27,7 @@ def expiries() -> Iterator[tuple[str, float]]:
     """
     Yield each kind of certificate that this node has, with its earliest expiry as a Unix time.
 
-    :raises Exception: OSError, ValueError, LookupError or SubprocessError if a file is unreadable
+    :raises Exception: OSError, ValueError or LookupError if a file is unreadable
     """
     for kind, pattern in PATTERNS.items():
         times = [_expiry(_read(path)) for path in glob.glob(pattern)]
@@ -36,9 +37,11 @@ def expiries() -> Iterator[tuple[str, float]]:
 
 @functools.lru_cache(maxsize=256)
 def _expiry(pem: str) -> float:
-    command = ["openssl", "x509", "-noout", "-enddate"]
-    text = subprocess.run(command, input=pem, capture_output=True, text=True, timeout=TIMEOUT, check=True).stdout
-    return datetime.strptime(text.strip(), "notAfter=%b %d %H:%M:%S %Y GMT").replace(tzinfo=timezone.utc).timestamp()
+    result = process.run(["openssl", "x509", "-noout", "-enddate"], TIMEOUT, pem)
+    if result.returncode:
+        raise ValueError(f"openssl: {result.error}")
+    expiry = datetime.strptime(result.stdout.strip(), "notAfter=%b %d %H:%M:%S %Y GMT")
+    return expiry.replace(tzinfo=timezone.utc).timestamp()
 
 
 def _read(path: str) -> str:

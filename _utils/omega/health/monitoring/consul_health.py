@@ -13,17 +13,15 @@ CONFIG_DIR has the agent's consul.json. With --manager, this process also tells 
 
 from __future__ import annotations
 
-import http.client
 import json
 import pathlib
-import socket
-import subprocess
 import sys
 import threading
 import time
 from dataclasses import dataclass, field
 
-from omega.system import consul_agent, local_api
+from omega.system import consul_agent, dockerd, local_api, systemctl
+from omega.system.errors import Failure
 
 INTERVAL = 10.0
 RETRY_INTERVAL = 2.0
@@ -31,64 +29,43 @@ RETRY_INTERVAL = 2.0
 # token with the servers, so that the checks stay current while Consul has no leader.
 VALIDATION_WINDOW = 15.0
 TIMEOUT = 3.0
-PROBE_TIMEOUT = 10.0  # for systemd and dockerd: a busy node must not be removed from DNS
-DOCKER_SOCKET = "/var/run/docker.sock"
+PING_TIMEOUT = 10.0  # a busy node must not be removed from DNS
 COLLECTOR_SETTINGS = pathlib.Path("/etc/rpiomega/metrics.json")  # exists while monitoring is on
 # A critical check removes all services of the node from DNS, which is appropriate only if Docker is down.
 FAILURE_STATUS = {"docker": "critical", "salt-minion": "warning"}
 
 
-def unit_state(unit: str) -> str:
-    """Return a unit's systemd state: active, inactive, failed, activating, ..."""
-    process = subprocess.run(
-        ["systemctl", "is-active", unit], stdout=subprocess.PIPE, text=True, timeout=PROBE_TIMEOUT, check=False
-    )
-    return process.stdout.strip() or "unknown"
-
-
 def ping_docker() -> str:
     """Ping the Docker Engine's API; return an error message or an empty string."""
-    connection = http.client.HTTPConnection("localhost", timeout=PROBE_TIMEOUT)
-    connection.sock = socket.socket(socket.AF_UNIX)
-    connection.sock.settimeout(PROBE_TIMEOUT)
     try:
-        connection.sock.connect(DOCKER_SOCKET)
-        connection.request("GET", "/_ping")
-        status = connection.getresponse().status
-        return "" if status == http.client.OK else f"returns HTTP {status}"
-    except (OSError, http.client.HTTPException) as error:
-        return f"no response at {DOCKER_SOCKET}: {error}"
-    finally:
-        connection.close()
+        status = local_api.request(dockerd.SOCKET, "GET", "/_ping", PING_TIMEOUT).status
+    except ConnectionError as error:
+        return f"no response at {dockerd.SOCKET}: {error}"
+    return "" if status == 200 else f"returns HTTP {status}"
 
 
 def probe(unit: str) -> tuple[str, str]:
     """Return (Consul check status, output) for a unit. The check has the name of the unit."""
     try:
-        state = unit_state(unit)
-    except (OSError, subprocess.SubprocessError) as error:
-        return FAILURE_STATUS[unit], f"cannot query systemd: {error}"
+        state = systemctl.query("is-active", unit).stdout.strip() or "unknown"
+    except Failure as error:
+        return FAILURE_STATUS[unit], f"cannot query systemd: {error.message}"
     if state != "active":
         return FAILURE_STATUS[unit], f"{unit}.service is {state}"
     problem = ping_docker() if unit == "docker" else ""
     return (FAILURE_STATUS[unit], problem) if problem else ("passing", f"{unit}.service is active")
 
 
-def request(method: str, path: str, token: str, body: str | None = None) -> None:
+def request(method: str, path: str, token: str, body: dict[str, str] | None = None) -> None:
     """Send a request to the local agent; raise OSError unless the status is 200."""
-    agent = local_api.UnixConnection(consul_agent.SOCKET, TIMEOUT)
-    try:
-        agent.request(method, path, body, {"X-Consul-Token": token})
-        response = agent.getresponse()
-        if response.status != http.client.OK:
-            raise OSError(f"HTTP {response.status} {response.read().decode('utf-8', 'replace').strip()}")
-    finally:
-        agent.close()
+    response = local_api.request(consul_agent.SOCKET, method, path, TIMEOUT, body, token)
+    if response.status != 200:
+        raise OSError(f"HTTP {response.status} {response.message}")
 
 
 def report(check: str, token: str, status: str, output: str) -> None:
     """Update a TTL check."""
-    request("PUT", f"/v1/agent/check/update/{check}", token, json.dumps({"Status": status, "Output": output}))
+    request("PUT", f"/v1/agent/check/update/{check}", token, {"Status": status, "Output": output})
 
 
 def token_problem(token: str) -> str:
@@ -100,7 +77,7 @@ def token_problem(token: str) -> str:
     """
     try:
         request("GET", "/v1/acl/token/self", token)
-    except (OSError, http.client.HTTPException) as error:
+    except OSError as error:
         return str(error)
     return ""
 
@@ -154,7 +131,7 @@ class HealthReporter:
             self._log_change(check.unit, f"{status}, {output}")
             try:
                 report(check.unit, check.token, status, output)
-            except (OSError, http.client.HTTPException) as error:
+            except OSError as error:
                 problems.append(f"{check.unit}: {error}")
         return problems[0] if problems else ""
 

@@ -19,7 +19,7 @@ from omega.health.monitoring import alertmanager, prometheus
 from omega.health.monitoring.alertmanager import ALERT_LIFETIME
 from omega.health.monitoring.backup_alerts import BackupAlerts
 from omega.health.monitoring.settings import DeputySettings, MonitoringSettings
-from omega.system import events, files, process
+from omega.system import events, files, process, systemctl
 
 INTERVAL = 15.0  # seconds, like all times here
 TIMEOUT = 5.0
@@ -83,8 +83,8 @@ class Repair:
 
     def set_aside(self, cause: str) -> None:
         """Restart Prometheus with an empty history. Only the last unusable one is kept."""
-        process.run(["systemctl", "stop", UNIT, ALERTMANAGER_UNIT], 300)
         try:
+            systemctl.run("stop", UNIT, ALERTMANAGER_UNIT)
             kept = f"{self.history}.unusable"
             files.remove_tree(kept)
             Path(self.history).rename(kept)
@@ -92,7 +92,7 @@ class Repair:
             events.record(f"The monitoring's history {cause}; it is now in {kept}", "warning")
         finally:
             for unit in (UNIT, ALERTMANAGER_UNIT):  # the second does not exist without receivers
-                process.run(["systemctl", "start", unit], 300)
+                systemctl.run("start", unit)
 
 
 class Deputy:

@@ -74,7 +74,10 @@ def state_of(cluster: ClusterView, name: str) -> State:
         states = [_state_of_service(cluster, key, service, app) for key, service in services.items()]
         state = min(states, key=list(State).index)
     elif node := node_of(cluster, name):  # without a quorum apps keep running, and their nodes still report them
-        state = _state_of_containers(cluster.app_on(node, name), Service(running=1, desired=1))
+        app = cluster.app_on(node, name)
+        state = _state_of_containers(app, Service(running=1, desired=1))
+        if state is State.FAILING and not app.count_running(app.services):  # such as the copy on a standby
+            state = State.DOWN
     else:  # of a stack, the nodes report only that some containers run
         state = State.DEGRADED if any(name in facts.memory for facts in cluster.facts.values()) else State.DOWN
     is_unavailable = state in (State.DOWN, State.STARTING, State.NOT_ANSWERING)
