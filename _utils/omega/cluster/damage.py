@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from dataclasses import dataclass
 
 HINT = "rpiomega rebuild"
 MAX_LENGTH = 300
@@ -13,12 +14,50 @@ _SWARM = re.compile(
     r"|\bWAL\b|\bwal(pb)?: |\bsnap: |raft log corrupted|tocommit\(|(failed|unable) to decrypt"
     r"|swarm component could not be started.*(invalid database|invalid character|unexpected end of JSON)"
 )
+# The stores that keep dockerd from starting, as patterns in its data root -> the words that name one in an error, or
+# in the stack of a panic. Docker creates each anew, and none has an app's data.
+_DOCKER_STORES = {
+    "swarm": "swarmkit",
+    "network/files": "libnetwork|network controller",
+    "volumes/metadata.db": "volume/service|volume store metadata",
+    "buildkit": "buildkit",
+    "image/*/repositories.json": "reference store",
+}
+NETWORK_STORE = "network/files"
+_GO_CRASH = r"^panic: |^unexpected fault address|^fatal error: "
+# Not a full or read-only card, which no rebuild cures.
+_UNREADABLE = r"invalid database|checksum error|version mismatch|file size too small|invalid character|\bEOF\b"
+_DOCKER_FAILURE = re.compile(rf"{_GO_CRASH}|^(?!time=).*({_UNREADABLE})|level=fatal.*({_UNREADABLE})", re.MULTILINE)
 # From Consul (agent/consul/server.go, agent/agent.go) and hashicorp/raft. BoltDB has no checksums, so most damage
 # ends in a panic with any text (measured on 1.8.7).
 _CONSUL = re.compile(
     r"Failed to start Raft|failed to (load any existing snapshots|get (last )?log)"
-    r"|^panic: |^unexpected fault address"
+    r"|(?i:failed to setup node ID): uuid|error reading server metadata|^panic: |^unexpected fault address"
 )
+
+
+@dataclass(frozen=True)
+class DamagedStore:
+    """A store of Docker, as a glob pattern in its data root, and the line with which dockerd has ended."""
+
+    path: str
+    message: str
+
+
+def of_docker(log: str) -> DamagedStore | None:
+    """Return the store for which dockerd has last exited, if its log shows one."""
+    failures = list(_DOCKER_FAILURE.finditer(log))
+    for failure in reversed(failures):
+        line, _, rest = log[failure.start() :].partition("\n")
+        evidence = line
+        if re.match(_GO_CRASH, line):
+            evidence = "".join(rest.split("\ngoroutine ")[1:2])  # the stack of the one that has crashed
+            if "bbolt" not in evidence:
+                continue
+        for path, words in _DOCKER_STORES.items():
+            if re.search(words, evidence):
+                return DamagedStore(path, _shortened(line))
+    return None
 
 
 def of_swarm(text: str) -> str:
@@ -32,10 +71,14 @@ def lacks_raft_log(error: str) -> bool:
 
 
 def of_consul(log: str) -> str:
-    """Return the last line of an agent's log that reports unusable Raft data, or ""."""
+    """Return the last line of an agent's log that reports unusable data, or ""."""
     return _last_match(_CONSUL, log)
 
 
 def _last_match(pattern: re.Pattern[str], text: str) -> str:
     lines = [line for line in text.splitlines() if pattern.search(line)]
-    return " ".join(lines[-1].split())[:MAX_LENGTH] if lines else ""
+    return _shortened(lines[-1]) if lines else ""
+
+
+def _shortened(line: str) -> str:
+    return " ".join(line.split())[:MAX_LENGTH]

@@ -1070,3 +1070,9 @@ def test_a_damaged_worker_only_joins_again(site, facts):
     _, findings = evaluate_facts(site, facts)
     assert "docker swarm leave" in findings["w", "damaged"].hint
     assert not any("rebuild" in finding.hint for finding in findings.values())
+
+
+def test_all_errors_of_a_worker_whose_docker_rejects_a_store_lead_to_a_rebuild(site, facts):
+    facts["w"] |= {"swarm": {"error": "no answer"}, "damage": {"Docker": "network/files is damaged (panic: )"}}
+    _, findings = evaluate_facts(site, facts)
+    assert [findings["w", check].hint for check in ("damaged", "swarm")] == ["rpiomega rebuild"] * 2

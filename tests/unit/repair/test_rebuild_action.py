@@ -30,7 +30,7 @@ from omega.master.recovery.rebuild import RebuildFacts
 from omega.replication import memory
 from omega.replication.protocol import Record
 from omega.replication.transfer import TransferState
-from omega.system import layout, local_api
+from omega.system import layout, local_api, process
 from rpiomega.apps import lock
 from rpiomega.errors import BadInput, NodeError, NodesFailed, Refused
 from rpiomega.remote import reach
@@ -331,10 +331,12 @@ def test_no_standby_takes_over_with_its_copy_from_before_a_rebuild(tmp_path, mon
     TransferState("diary").complete_at = lease.now()
     age_at_command = {}
     board = Board(str(tmp_path))
-    board.shell = SimpleNamespace(
-        run=lambda *_, **__: None,
-        must=lambda command, *_, **__: age_at_command.update({" ".join(command): TransferState("diary").copy_age()}),
-    )
+
+    def run(command, **_):
+        age_at_command[" ".join(command)] = TransferState("diary").copy_age()
+        return process.Result(0)
+
+    monkeypatch.setattr(process, "logged", run)
     monkeypatch.setattr(runtime, "engine", lambda *_: [])
 
     on_node.set_state_aside(board)
@@ -382,11 +384,28 @@ def test_neither_a_slow_clock_nor_an_absent_manager_is_damage(error, is_damage):
     [
         ('[ERROR] agent: error="Failed to start Consul server: Failed to start Raft: invalid database"', True),
         ("panic: runtime error: index out of range\n\ngithub.com/boltdb/bolt.(*DB).page(...)", True),
+        # hashicorp/consul#19720
+        ('[ERROR] agent: startup error: error="error reading server metadata: unexpected end of JSON input"', True),
+        ("==> failed to setup node ID: failed to write NodeID to disk: no space left on device", False),
         ('[ERROR] agent: error="Failed to start Consul server: bind: cannot assign requested address"', False),
     ],
 )
 def test_a_missing_address_is_no_damage_of_consul(log, is_damage):
     assert bool(damage.of_consul(log)) is is_damage
+
+
+@pytest.mark.parametrize(
+    "log",
+    [
+        "failed to start daemon: Error initializing network controller: error creating default bridge network",
+        "failed to start daemon: error while opening volume store metadata database: timeout",
+        "error initializing buildkit: write /var/lib/docker/buildkit/cache.db: no space left on device",
+        'time="2027-01-08T17:00:00Z" level=warning msg="libnetwork: unexpected EOF"',
+        "panic: nil map\n\ngoroutine 7 [running]:\nlibnetwork.New()\n\ngoroutine 8 [select]:\ngo.etcd.io/bbolt.Open()",
+    ],
+)
+def test_dockers_other_failures_cost_it_no_store(log):
+    assert damage.of_docker(log) is None
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from omega.health.facts.model import DamageFacts, FactsRequest
 from omega.health.facts.swarm import Engine
 from omega.system import consul_agent, layout, local_api, process
 
-LOG_LINES = "400"  # a panic is followed by the stacks of all goroutines
+LOG_LINES = "2000"  # a crash may be followed by the stacks of all goroutines
 
 
 def read(board: Board, request: FactsRequest, engine: Engine) -> DamageFacts:
@@ -25,14 +25,22 @@ def of_daemons(board: Board, engine: Engine) -> dict[str, str]:
     if info:
         found["Swarm"] = damage.of_swarm((info.get("Swarm") or {}).get("Error") or "")
     elif board.has("docker") and board.has("journalctl"):
-        command = ["journalctl", "--boot", "--unit=docker.service", "--output=cat", "--lines", LOG_LINES]
-        last_start = process.logged(command).stdout.rpartition('msg="Starting up"')[2]
-        found["Swarm"] = damage.of_swarm(last_start)
+        last_start = docker_log().rpartition('msg="Starting up"')[2]
+        if store := damage.of_docker(last_start):
+            found["Docker"] = f"{store.path} is damaged ({store.message})"
+        else:
+            found["Swarm"] = damage.of_swarm(last_start)
     if _has_lost_consul_data(board):
         found["Consul"] = "its Raft log is gone"
     elif info and consul.read_leader(board)[1]:
         found["Consul"] = _of_consul(board, info.get("DockerRootDir", ""))
     return {component: message for component, message in found.items() if message}
+
+
+def docker_log(since: float = 0.0) -> str:
+    """Return the end of dockerd's log of this boot, from a Unix time on."""
+    command = ["journalctl", "--boot", "--unit=docker.service", "--output=cat", f"--since=@{since:.6f}"]
+    return process.logged([*command, "--lines", LOG_LINES]).stdout
 
 
 def _has_lost_consul_data(board: Board) -> bool:

@@ -12,15 +12,17 @@ from typing import Any, Optional
 
 from omega.agent import api
 from omega.agent.board import Board
+from omega.apps.model.naming import APP_LABEL
 from omega.apps.records import record_store
 from omega.apps.run import replicas, runtime, starter
 from omega.apps.run.placement import NodeDetails
-from omega.cluster import swarm_objects
+from omega.cluster import damage, swarm_objects
 from omega.cluster.swarm_objects import SwarmObject
+from omega.health.facts.damage import docker_log
 from omega.replication import memory, records
 from omega.replication.protocol import Record
 from omega.replication.transfer import TransferState
-from omega.system import consul_agent, dockerd, files, formats, layout, local_api, service_data
+from omega.system import consul_agent, dockerd, files, formats, job, layout, local_api, process, service_data, systemctl
 from omega.system.errors import Failure
 from omega.system.schema import Name
 
@@ -108,21 +110,23 @@ def export_consul_keys(board: Board) -> bool:
 def set_state_aside(board: Board) -> str:
     """Take this node out of the swarm and of Consul, and return the folder that keeps their state.
 
-    Docker restarts. Consul's agent and the replication daemon stay off until the states are applied.
+    Docker restarts, without any store that it cannot read. Consul's agent and the replication daemon stay off until
+    the states are applied.
     """
     root = dockerd.data_root(board.read(layout.DOCKER_CONFIG))
     os.makedirs(board.path(layout.KEPT_STATE), 0o700, exist_ok=True)
     kept = files.free_name(f"{layout.KEPT_STATE}/{time.strftime('%Y%m%dT%H%M%S')}", exists=board.exists)
     os.mkdir(board.path(kept), 0o700)
     # A node that has missed an apply must not run all states before the rebuild does, which starts the timer again.
-    board.shell.run(["systemctl", "stop", "rpiomega-catch-up.timer", "rpiomega-catch-up.service"], finish=True)
+    systemctl.run("stop", "rpiomega-catch-up.timer", "rpiomega-catch-up.service", finish=True)
 
     try:
-        _systemctl(board, "stop", "docker.socket", "docker.service")
+        _systemctl("stop", "docker.socket", "docker.service")
         _move(board, f"{root}/swarm", f"{kept}/swarm")
     finally:
-        board.shell.run(["systemctl", "reset-failed", "docker.socket", "docker.service"], finish=True)
-        _systemctl(board, "start", "docker.service")
+        stores = _start_docker(board, root, kept)
+    if damage.NETWORK_STORE in stores:
+        _remove_containers_of_lost_networks()
 
     # A power cut leaves the containers of tasks, and only their swarm would remove them.
     for container in runtime.containers(dockerd.SERVICE_NAME):
@@ -139,8 +143,42 @@ def set_state_aside(board: Board) -> str:
     return kept
 
 
-def _systemctl(board: Board, *arguments: str) -> None:
-    board.shell.must(["systemctl", *arguments], DOCKER_HINT, timeout=DOCKER_TIMEOUT, finish=True)
+def _start_docker(board: Board, root: str, kept: str) -> list[str]:
+    """Start Docker, and return the stores that it has rejected, which are then in `kept`."""
+    stores: list[str] = []
+    while True:
+        started = time.time()
+        systemctl.run("reset-failed", "docker.socket", "docker.service", finish=True)
+        try:
+            _systemctl("start", "docker.service")
+            return stores
+        except Failure:
+            store = damage.of_docker(docker_log(started))
+            if not store or store.path in stores:
+                raise
+        _systemctl("stop", "docker.socket", "docker.service")
+        _set_store_aside(board, store.path, root, kept)
+        stores.append(store.path)
+        job.note(f"Docker's {store.path} was damaged, and is now in {kept}")
+
+
+def _set_store_aside(board: Board, store: str, root: str, kept: str) -> None:
+    for path in board.glob(f"{root}/{store}"):
+        _move(board, path, f"{kept}/docker-{os.path.relpath(path, root).replace('/', '-')}")
+    if store == damage.NETWORK_STORE:  # the bridge of a lost network would keep the route to its subnet
+        for bridge in board.glob(f"/sys/class/net/br-{'[0-9a-f]' * 12}"):
+            process.must(["ip", "link", "delete", os.path.basename(bridge)], finish=True)
+
+
+def _remove_containers_of_lost_networks() -> None:
+    """A container names its networks by ID, and so cannot start again. An app creates both when it starts."""
+    for container in runtime.containers(APP_LABEL):
+        if container["State"] != "running":
+            runtime.engine("DELETE", f"/containers/{container['Id']}?force=true")
+
+
+def _systemctl(*arguments: str) -> None:
+    systemctl.must(*arguments, hint=DOCKER_HINT, timeout=DOCKER_TIMEOUT, finish=True)
 
 
 def _move(board: Board, source: str, target: str) -> None:
@@ -152,7 +190,7 @@ def _suspend_replication(board: Board) -> None:
     """The managers return at different times. As after a boot, no standby may take over before its next copy."""
     if not board.exists(replicas.SETTINGS):
         return
-    _systemctl(board, "stop", "rpiomega-replication.service")
+    _systemctl("stop", "rpiomega-replication.service")
     for app in memory.apps():
         TransferState(app).complete_at = None
 

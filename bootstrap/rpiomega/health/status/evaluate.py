@@ -69,6 +69,9 @@ def _with_feasible_hint(cluster: ClusterView, finding: Finding) -> Finding:
         return replace(finding, hint=hint)
     if finding.check in (*NEED_QUORUM, "not-deployed") and _needs_rebuild(cluster):
         return replace(finding, hint=damage.HINT)
+    damaged = cluster.facts.get(finding.node, NodeFacts()).damage
+    if finding.check in ("swarm", "consul") and damaged.keys() & {"Docker", "Consul"}:
+        return replace(finding, hint=damage.HINT)
     master = cluster.site.master.name
     if master in cluster.switched_off and finding.node != master and apply_hint() in finding.hint:
         return replace(finding, hint=f"switch the master {master} on; if this remains: {finding.hint}")
