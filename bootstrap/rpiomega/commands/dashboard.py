@@ -9,7 +9,7 @@ from pathlib import Path
 import click
 
 from rpiomega.commands import options
-from rpiomega.health.dashboard import dashboard_password, page, server, workstation
+from rpiomega.health.dashboard import page, server, workstation
 from rpiomega.remote.session import Session
 
 
@@ -29,7 +29,7 @@ def dashboard(session: Session, port: int, no_open: bool, export: Path | None, p
     backups. It queries the nodes through SSH. With an ingress, the same page is always at https://CLUSTER.local.
     """
     if password:
-        session.say(dashboard_password.read(session))
+        session.say(workstation.read_password(session))
         return
     if export:
         export.write_text(page.render(workstation.take(session), live=False), encoding="utf-8")

@@ -20,7 +20,7 @@ from omega.health.facts.model import NodeFacts
 from omega.health.facts.ports import Endpoint
 from omega.health.facts.power import PowerFacts, read_power
 from omega.system import files, layout, mounts, schema
-from rpiomega.health.doctor import ports, power, report, run
+from rpiomega.health.doctor import ports, report, run, system
 from rpiomega.health.doctor.evaluate import evaluate
 from rpiomega.output.finding import Finding
 from rpiomega.remote.session import Session
@@ -167,9 +167,9 @@ def test_a_home_network_inside_the_swarms_pool_is_reported(pools, warned):
 
 
 def test_the_throttling_mask_is_decoded():
-    assert power.decode(0) == ([], [])
-    assert power.decode(0x50005) == (["under-voltage", "throttled"], [])
-    assert power.decode(0xE0008) == (["soft-temperature-limit"], ["frequency-capped", "throttled"])
+    assert system.throttling_conditions(0) == ([], [])
+    assert system.throttling_conditions(0x50005) == (["under-voltage", "throttled"], [])
+    assert system.throttling_conditions(0xE0008) == (["soft-temperature-limit"], ["frequency-capped", "throttled"])
 
 
 def test_the_sensors_are_those_of_the_alerts(tmp_path, monkeypatch):

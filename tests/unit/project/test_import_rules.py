@@ -20,7 +20,7 @@ RAW_SHELL = {
     "apps/logs.py",
     "commands/services.py",
     # They read secrets, which must not become the result of a job.
-    "health/dashboard/dashboard_password.py",
+    "health/dashboard/workstation.py",
     "apps/records.py",
     "backup/archive/live.py",
     "backup/kit.py",

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from omega.health.facts.model import NodeFacts
 from rpiomega.backup import findings as backup
 from rpiomega.backup import target_findings
-from rpiomega.health.doctor import certificates, network, power, storage, system
+from rpiomega.health.doctor import certificates, network, storage, system
 from rpiomega.output.finding import Finding
 from rpiomega.site import Site, SiteNode
 
@@ -39,7 +39,7 @@ def _node(node: SiteNode, facts: NodeFacts, site: Site) -> Iterator[Finding]:
         yield Finding(name, "app-needs", "error", f"{app}: {fault.message}", fault.hint)
     if facts.backup and facts.backup.configured:  # `doctor` also examines blank boards
         yield from backup.check(name, facts.backup, site)
-    yield from power.check(name, facts.power)
+    yield from system.power(name, facts.power)
     yield from network.address(node, facts, site)
     yield from network.dns(name, facts)
     yield from network.firewall(name, facts.firewall, site)

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from concurrent.futures import ThreadPoolExecutor
+
+from omega.board.network.tunnel import probe_tunnel
 from omega.health.facts.model import NodeFacts
 from omega.health.facts.node import read_facts
 from rpiomega import revision
@@ -31,21 +34,24 @@ def gather(session: Session, patterns: tuple[str, ...] = (), show_progress: bool
         node = session.node(row.name, row)
         answer = _ask(site, node, row.name)
         if site.nodes[row.name].is_remote and not answer.blank:
-            tunnel_failures[row.name] = _probe_tunnel(site, node)
+            tunnel_failures[row.name] = node.query(probe_tunnel, [other.address for other in site.home_nodes.values()])
         facts[row.name] = answer
 
     bulk = session.bulk(session.select(patterns), quiet=True, all_at_once=True)
     bulk.live = bulk.live and show_progress
-    if not bulk.run(ask, session.pool.cancel):
-        raise Stopped
+    with ThreadPoolExecutor(1) as background:
+        own_formula = background.submit(revision.digest)
+        if not bulk.run(ask, session.pool.cancel):
+            raise Stopped
     cluster = view.compose(site, facts, bulk.errors)
     cluster.tunnel_failures = tunnel_failures
     cluster.instances = instances.by_node
     cluster.provider_errors = instances.errors
     if served := cluster.master.site:
-        cluster.site_file_differs = not same_settings(served, session.site_file.read_text(encoding="utf-8"))
+        own = session.site_file.read_text(encoding="utf-8")
+        cluster.site_file_differs = served != own and not same_settings(served, own)
     cluster.kit_files = sorted(str(path) for path in session.site_file.parent.glob(f"{KIT_PREFIX}*.txt"))
-    cluster.own_formula = revision.digest()
+    cluster.own_formula = own_formula.result()
     return cluster
 
 
@@ -58,9 +64,3 @@ def _ask(site: Site, node: Node, name: str) -> NodeFacts:
         return NodeFacts(blank=True)  # the bootstrap installs Python
     view.refuse_busy(name, facts)
     return facts
-
-
-def _probe_tunnel(site: Site, node: Node) -> list[str]:
-    from omega.board.network.tunnel import probe_tunnel  # only here: a site without remote nodes saves the time
-
-    return node.query(probe_tunnel, [other.address for other in site.home_nodes.values()])

@@ -18,7 +18,7 @@ from omega.health.top import model
 from omega.health.top.model import Consumer, Disk, DiskItem, NodeResources
 from omega.system import layout
 from omega.system.limits import is_nearly_full
-from rpiomega.health.doctor import power
+from rpiomega.health.doctor import system
 from rpiomega.output.report import aligned, count, size
 
 Answers = Mapping[str, NodeResources]
@@ -182,7 +182,7 @@ def _warnings(node: str, resources: NodeResources) -> Iterator[str]:
         usage.memory_total or 0
     ):
         yield f"memory is short{largest(lambda row: row.memory)}"
-    for finding in power.check(node, resources.power):
+    for finding in system.power(node, resources.power):
         yield f"{finding.message}; {finding.hint}"
     for disk in resources.disks:
         if disk.used is not None and disk.free is not None and is_nearly_full(disk.free, disk.used + disk.free):
