@@ -368,6 +368,7 @@ LONG_FILES = {
     "modules/board/test_docker_engine.py": ["_utils/omega/board/docker", "_utils/omega/cluster/unmanaged.py"],
     "modules/cluster/test_drain.py": ["_utils/omega/cluster/services"],
     "modules/cluster/test_eviction.py": ["_utils/*/removal*"],
+    "modules/health/test_damage.py": ["*/damage.py", "_utils/omega/master/recovery/rebuild.py"],
     "modules/board/test_formula_followed.py": ["_utils/omega/board/formula", "_states/formula.py"],
     "modules/apps/test_sealed_copy.py": ["_utils/omega/apps/sealed"],
     "modules/*/test_swarm_*": ["_utils/omega/cluster/swarm", "_utils/omega/stacks"],

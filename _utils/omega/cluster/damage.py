@@ -12,12 +12,12 @@ MAX_LENGTH = 300
 _SWARM = re.compile(
     r"not valid after|certificate has expired.* is after |error while loading TLS certificate(?!.*not valid before)"
     r"|\bWAL\b|\bwal(pb)?: |\bsnap: |raft log corrupted|tocommit\(|(failed|unable) to decrypt"
-    r"|swarm component could not be started.*(invalid database|invalid character|unexpected end of JSON)"
+    r"|(^|swarm component could not be started.*)(invalid database|invalid character|unexpected end of JSON)"
 )
 # The stores that keep dockerd from starting, as patterns in its data root -> the words that name one in an error, or
 # in the stack of a panic. Docker creates each anew, and none has an app's data.
 _DOCKER_STORES = {
-    "swarm": "swarmkit",
+    "swarm": "swarmkit|cluster component",
     "network/files": "libnetwork|network controller",
     "volumes/metadata.db": "volume/service|volume store metadata",
     "buildkit": "buildkit",
@@ -26,13 +26,17 @@ _DOCKER_STORES = {
 NETWORK_STORE = "network/files"
 _GO_CRASH = r"^panic: |^unexpected fault address|^fatal error: "
 # Not a full or read-only card, which no rebuild cures.
-_UNREADABLE = r"invalid database|checksum error|version mismatch|file size too small|invalid character|\bEOF\b"
+_UNREADABLE = (
+    r"invalid database|checksum error|version mismatch|file size too small"
+    r"|invalid character|unexpected end of JSON|\bEOF\b"
+)
 _DOCKER_FAILURE = re.compile(rf"{_GO_CRASH}|^(?!time=).*({_UNREADABLE})|level=fatal.*({_UNREADABLE})", re.MULTILINE)
 # From Consul (agent/consul/server.go, agent/agent.go) and hashicorp/raft. BoltDB has no checksums, so most damage
 # ends in a panic with any text (measured on 1.8.7).
 _CONSUL = re.compile(
     r"Failed to start Raft|failed to (load any existing snapshots|get (last )?log)"
-    r"|(?i:failed to setup node ID): uuid|error reading server metadata|^panic: |^unexpected fault address"
+    r"|(?i:failed to setup node ID):.*\buuid |error reading server metadata"
+    r"|Failed to configure keyring: (unexpected end of JSON|invalid character)|^panic: |^unexpected fault address"
 )
 
 

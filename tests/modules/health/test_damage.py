@@ -1,5 +1,6 @@
 """The real Docker and Consul on damaged files: the facts name the damage, and a rebuild's first step cures it."""
 
+import base64
 import json
 import shutil
 
@@ -16,7 +17,7 @@ from omega.health.facts.swarm import Engine
 from omega.master.recovery import rebuild
 from omega.system import dockerd, files, layout, process
 
-pytestmark = [pytest.mark.cluster, pytest.mark.skipif(bool(missing()), reason=missing())]
+pytestmark = [pytest.mark.long, pytest.mark.skipif(bool(missing()), reason=missing())]
 META_PAGES = 8192  # bytes; BoltDB has checksums only for these
 STORES = {
     "network/files/local-kv.db": "network/files",
@@ -89,8 +90,10 @@ def assert_is_cured(node, has_lost_networks):
 @pytest.mark.parametrize("path", STORES)
 def test_a_zeroed_store_of_docker_is_named_and_set_aside(node, path, start):
     node.zero(path, start)
-    assert not node.start()
-    assert damage_facts.of_daemons(node.board, Engine(None))["Docker"].startswith(f"{STORES[path]} is damaged")
+    if node.start():  # only its swarm has failed
+        assert list(damage_facts.of_daemons(node.board, Engine(node.daemon.client().info()))) == ["Swarm"]
+    else:
+        assert damage_facts.of_daemons(node.board, Engine(None))["Docker"].startswith(f"{STORES[path]} is damaged")
     rebuild.set_state_aside(node.board)
     assert_is_cured(node, has_lost_networks=path.startswith("network"))
 
@@ -98,14 +101,20 @@ def test_a_zeroed_store_of_docker_is_named_and_set_aside(node, path, start):
 def test_one_rebuild_cures_all_stores(node):
     for path in STORES:
         node.zero(path, META_PAGES)
+    node.zero("swarm/docker-state.json", 0)
     node.zero(next(node.data.glob("image/*/repositories.json")), 0)
     rebuild.set_state_aside(node.board)
     assert_is_cured(node, has_lost_networks=True)
 
 
-@pytest.mark.parametrize("path", ["node-id", "raft/raft.db"])
+class EncryptedServer(ConsulServer):
+    def configuration(self):
+        return {**super().configuration(), "encrypt": base64.b64encode(bytes(32)).decode()}
+
+
+@pytest.mark.parametrize("path", ["node-id", "raft/raft.db", "serf/local.keyring"])
 def test_a_zeroed_file_of_consul_is_named_and_goes_with_its_data(path):
-    with ConsulServer() as server:
+    with EncryptedServer() as server:
         server.kill()
         file = server.folder / "data" / path
         if not file.exists():

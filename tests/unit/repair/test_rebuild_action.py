@@ -384,6 +384,8 @@ def test_neither_a_slow_clock_nor_an_absent_manager_is_damage(error, is_damage):
     [
         ('[ERROR] agent: error="Failed to start Consul server: Failed to start Raft: invalid database"', True),
         ("panic: runtime error: index out of range\n\ngithub.com/boltdb/bolt.(*DB).page(...)", True),
+        ("==> failed to setup node ID: NodeID in /consul/data/node-id is invalid: uuid string is wrong length", True),
+        ('[ERROR] agent: error="Failed to configure keyring: unexpected end of JSON input"', True),
         # hashicorp/consul#19720
         ('[ERROR] agent: startup error: error="error reading server metadata: unexpected end of JSON input"', True),
         ("==> failed to setup node ID: failed to write NodeID to disk: no space left on device", False),
