@@ -1,8 +1,8 @@
 """
 The lock of an app or stack on the master, which keeps two commands apart, also those of two workstations.
 
-A shell holds it for as long as it receives lines over SSH. `omega.apps.records.in_progress` reads those that are not
-empty.
+`omega.system.lock_file` holds it for as long as it receives lines over SSH. `omega.apps.records.in_progress` reads
+those that are not empty.
 """
 
 from __future__ import annotations
@@ -13,9 +13,11 @@ import subprocess
 import threading
 from collections.abc import Iterator
 from dataclasses import asdict
+from pathlib import Path
 
 from omega.apps.records import in_progress
 from omega.apps.records.in_progress import DeploymentProgress
+from omega.system import lock_file
 from omega.system.polling import until
 from omega.system.process import last_line
 from rpiomega.errors import NodeError, Refused
@@ -27,13 +29,6 @@ from rpiomega.remote.ssh import COMMAND_TIMEOUT, MAX_LOGIN_BYTES, Remote, SshErr
 # In seconds. sshd would take hours to notice a workstation that sleeps, or has left the network.
 HEARTBEAT_INTERVAL = 10
 HEARTBEAT_TIMEOUT = 90
-TAKEN = 75  # the exit code of flock if another command has the lock
-ACQUIRED = "rpiomega-lock-acquired"
-HOLDER_SCRIPT = """: >{file}
-echo {acquired}
-while read -r -t {timeout} line; do
-    [ -z "$line" ] || printf '%s\\n' "$line" >>{file}
-done"""
 
 
 class DeploymentLock:
@@ -110,18 +105,18 @@ def master_responds(session: Session) -> bool:
 def _acquire(master: Remote, name: str, shared: bool) -> subprocess.Popen[bytes] | None:
     """Return the process that holds the lock; None if another command has it."""
     file = in_progress.lock_file_of(name)
-    script = HOLDER_SCRIPT.format(file=shell(file), acquired=ACQUIRED, timeout=HEARTBEAT_TIMEOUT)
-    mode = "--shared" if shared else "--exclusive"
-    flock = shell("flock", mode, "--nonblock", f"--conflict-exit-code={TAKEN}", file, "bash", "-c", script)
-    holder = master.start(master.as_root(f"(umask 022; mkdir -p {in_progress.FOLDER}) && exec {flock}"))
+    script = Path(lock_file.__file__).read_text(encoding="utf-8")
+    mode = "shared" if shared else "exclusive"
+    command = shell("python3", "-I", "-S", "-c", script, file, mode, str(HEARTBEAT_TIMEOUT))
+    holder = master.start(master.as_root(f"exec {command}"))
     output = boundary.Output(holder, master.name, COMMAND_TIMEOUT, MAX_LOGIN_BYTES)
     for line in output.lines():
-        if line.endswith(ACQUIRED.encode()):  # a login script may have printed something first
+        if line.endswith(lock_file.ACQUIRED.encode()):  # a login script may have printed something first
             master.ended(holder)  # Ctrl-C does not end it, because the command may still have to undo something
             return holder
 
     _release(master, holder)
-    if holder.returncode != TAKEN:
+    if holder.returncode != lock_file.TAKEN:
         cause = last_line(output.stderr.decode(errors="replace"), "the connection has ended")
         raise NodeError(f"cannot lock {file}: {cause}", "rpiomega doctor", subject=master.name)
     return None

@@ -17,8 +17,9 @@ from dataclasses import asdict, dataclass
 from typing import TypeVar
 
 from omega.apps.model.permissions import Footprint
-from omega.system import files, schema
+from omega.system import files, lock_file, schema
 from omega.system.errors import Refused
+from omega.system.polling import until
 from omega.system.schema import Name
 
 FOLDER = "/run/rpiomega/deployments"
@@ -56,10 +57,8 @@ def refusal(name: str) -> Refused:
 @contextlib.contextmanager
 def hold(name: str, timeout: float) -> Iterator[None]:
     """On the master: hold the lock of an app or stack. Raise `refusal` after `timeout` seconds."""
-    os.makedirs(FOLDER, exist_ok=True)
-    with open(lock_file_of(name), "a", encoding="ascii") as file:
-        files.lock(file, timeout, refusal(name))
-        file.truncate(0)  # the progress of an earlier deployment
+    path = lock_file_of(name)
+    with until(lambda: lock_file.take(path), timeout, f"the lock {path}", pause=0.1, failure=refusal(name)):
         yield
 
 
