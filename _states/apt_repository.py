@@ -1,15 +1,11 @@
 """Manage a vendor's apt repository whose signing key is pinned by fingerprint, and check apt's origins."""
 
-import http.client
 import os
-import ssl
-import urllib.request
 
-from omega.system import apt, apt_sources, mask, openpgp
+from omega.system import apt, apt_sources, mask, openpgp, vendor
 from omega.system import files as core_files
 
 KEYRINGS = apt_sources.KEYRINGS
-KEY_TIMEOUT = 30
 
 
 def __virtual__():
@@ -51,9 +47,10 @@ def present(name, uri, suite, components, key_url, fingerprint, refresh=True, al
         comment = "; ".join([f"would write {', '.join(ret['changes'])}", *change.remarks])
         return {**ret, "result": None, "comment": comment}
     if key is None:
-        key, problem = _fetch_key(key_url, fingerprint)
-        if problem:
-            return {**ret, "result": False, "changes": {}, "comment": f"{name}: {problem}"}
+        try:
+            key = openpgp.armored(vendor.signing_key(key_url, fingerprint))
+        except vendor.InstallError as error:
+            return {**ret, "result": False, "changes": {}, "comment": f"{name}'s signing key: {error}"}
     texts = {key_file: key, **change.files}
     modes = change.modes(texts)
     previous = _write(texts, modes)
@@ -177,17 +174,3 @@ def _pinned_key(text, fingerprint):
         return openpgp.armored(openpgp.pinned(os.fsencode(text or ""), fingerprint))
     except openpgp.SigningKeyError:
         return None
-
-
-def _fetch_key(url, fingerprint):
-    """Return (ASCII-armored key, None), or (None, error message)."""
-    try:
-        with urllib.request.urlopen(url, timeout=KEY_TIMEOUT, context=ssl.create_default_context()) as response:
-            data = response.read(1 << 20)
-    except (OSError, ValueError, http.client.HTTPException) as error:
-        return None, f"the signing key cannot be fetched from {url} ({error}); check DNS, clock and proxy of this node"
-    try:
-        return openpgp.armored(openpgp.pinned(data, fingerprint)), None
-    except openpgp.SigningKeyError as error:
-        hint = "a captive portal or proxy may have answered instead: compare the key with the vendor's install guide"
-        return None, f"{url} is not the pinned key: {error}; {hint}"

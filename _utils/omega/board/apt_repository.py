@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import http.client
-import urllib.request
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from omega.agent.board import Board
 from omega.agent.files import File
-from omega.system import apt, apt_sources, files, openpgp
+from omega.system import apt, apt_sources, files
 from omega.system.errors import Failure
 
 
@@ -19,21 +17,6 @@ class Repository:
 
     files: Mapping[str, str | bytes]
     sources: apt_sources.SourceChange
-
-
-def fetch_key(url: str, fingerprint: str, vendor: str) -> bytes:
-    """Download a repository's signing key; raise Failure if that fails, or if it has another fingerprint."""
-    try:
-        with urllib.request.urlopen(url, timeout=30) as answer:
-            data = answer.read(1_000_000)
-    except (OSError, ValueError, http.client.HTTPException) as error:
-        hint = "check the board's network, or set salt.source to pip in the site file"
-        raise Failure(f"{vendor}'s signing key cannot be fetched from {url}: {error}", hint) from None
-    try:
-        return openpgp.pinned(data, fingerprint)
-    except openpgp.SigningKeyError as error:
-        hint = f"a proxy, captive portal or attacker may have replied: compare the key with {vendor}'s install guide"
-        raise Failure(f"{url} is not {vendor}'s signing key: {error}", hint) from None
 
 
 def read_sources(board: Board) -> dict[str, str]:

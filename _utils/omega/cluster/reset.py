@@ -12,12 +12,12 @@ from omega.agent.files import File, apply_all
 from omega.agent.step import Diff, Step
 from omega.apps.model import naming
 from omega.apps.model.naming import APP_LABEL
-from omega.board import mark, service
+from omega.board import mark
 from omega.board.formula.formula_tree import BARE
 from omega.board.hostname import DROP_IN_PATH, without_block
 from omega.board.machineid import in_swarm
 from omega.board.network import veth
-from omega.board.salt import salt_onedir, salt_pip
+from omega.board.salt import salt_onedir, salt_pip, service
 from omega.system import apt, consul_agent, files, layout, mounts, process, service_data, systemctl
 from omega.system.errors import Failure
 from omega.system.schema import Name

@@ -11,7 +11,7 @@ import subprocess
 
 import pytest
 
-from omega.board.docker import data, store
+from omega.board.docker import data
 from omega.board.docker import service as docker_service
 from omega.board.docker import settings as docker_settings
 from omega.cluster.swarm.api import local_of
@@ -184,7 +184,7 @@ def test_an_interrupted_run_still_restarts_containerd(node, monkeypatch):
 
 @pytest.mark.parametrize("text", [DEBIANS, VENDORS, None, "", 'root = "/a"\nstate = "/b"\n', "'root'='/a'\n"], ids=repr)
 def test_only_the_root_changes_in_containerds_file(text, tmp_path):
-    made = store.with_root(text, "/mnt/ssd/docker/containerd-images")
+    made = data.containerd_config(text, "/mnt/ssd/docker/containerd-images")
     path = tmp_path / "config.toml"
     path.write_text(made)
     assert containerd.root(str(path)) == "/mnt/ssd/docker/containerd-images"
@@ -195,7 +195,7 @@ def test_only_the_root_changes_in_containerds_file(text, tmp_path):
 def test_an_import_that_names_another_root_is_refused(tmp_path):
     (tmp_path / "own.toml").write_text('root = "/srv/containerd"\n')
     with pytest.raises(data.DataError, match="uses /srv/containerd"):
-        store.with_root(f'version = 2\nimports = ["{tmp_path}/own.toml"]\n', "/mnt/ssd/docker/containerd-images")
+        data.containerd_config(f'version = 2\nimports = ["{tmp_path}/own.toml"]\n', "/mnt/ssd/docker/containerd-images")
 
 
 def test_free_space_is_checked_on_the_image_store(tmp_path, monkeypatch):

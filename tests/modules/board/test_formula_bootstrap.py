@@ -33,8 +33,8 @@ def person(tmp_path, srv):
 @pytest.fixture
 def bootstrap(srv, person, tmp_path, monkeypatch):
     """Run the bootstrap's real step for what the workstation's checkout holds."""
-    from omega.board import service
     from omega.board.formula import installation
+    from omega.board.salt import service
 
     for module in (formula_tree, installation):
         monkeypatch.setattr(module, "BARE", str(srv / "formula.git"))

@@ -103,7 +103,7 @@ def test_a_non_http_response_is_reported(present):
         url = f"http://127.0.0.1:{listener.getsockname()[1]}/key.asc"
         answer = present(url)
     assert answer["result"] is False
-    assert f"the signing key cannot be fetched from {url} (SSH-2.0-OpenSSH_9.9" in answer["comment"]
+    assert f"signing key: cannot download {url} (SSH-2.0-OpenSSH_9.9" in answer["comment"]
 
 
 @pytest.mark.parametrize("other", [b"something else", b"\x99\xff\x00 is binary"])

@@ -7,8 +7,7 @@ import yaml
 
 from omega.agent import api
 from omega.agent.board import Board
-from omega.board import service
-from omega.board.salt import salt_pip, saltkeys
+from omega.board.salt import salt_pip, saltkeys, service
 from omega.board.salt.inventory import SUMS, ServedFile, known_sums, missing_files
 from omega.board.salt.minion import Minion
 from omega.health.facts.model import FactsRequest

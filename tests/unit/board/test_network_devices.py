@@ -9,10 +9,9 @@ import fake_programs
 import pytest
 
 from omega.agent.board import Board
-from omega.board import service
 from omega.board.network import dhcpcd, guard, links, networkd, secret_files, static_address, wifi
 from omega.board.network.stack import InterfaceConfig, WifiSettings, ip_version, is_replaced
-from omega.board.salt import minion
+from omega.board.salt import minion, service
 from omega.system import process
 from omega.system.errors import Failure
 

@@ -147,7 +147,7 @@ def test_a_key_beside_the_pinned_one_is_not_written(site, tmp_path, smuggled):
     more = site.gpg.export(site.gpg.make("other")) if smuggled == "second" else smuggled
     (tmp_path / "key.asc").write_bytes(site.gpg.export(site.key) + more)
     before = site.files()
-    with pytest.raises(Failure, match="is not Salt's signing key: it contains (a key of version 6|the keys)"):
+    with pytest.raises(Failure, match="is not the pinned key: it contains (a key of version 6|the keys)"):
         site.onedir()._configure_repository()
     assert site.files() == before
     Path(salt_onedir.KEYRING).write_bytes(site.gpg.export(site.key) + more)

@@ -9,8 +9,7 @@ import pytest
 from omega.agent.board import Board
 from omega.agent.files import File
 from omega.agent.step import Diff
-from omega.board import service
-from omega.board.salt import salt_config, salt_onedir
+from omega.board.salt import salt_config, salt_onedir, service
 from omega.board.salt.master import Master
 from omega.board.salt.minion import CONF, Minion
 from omega.board.salt.salt_onedir import AptRepository

@@ -1,9 +1,12 @@
-"""Check that Docker's data root is on a mounted disk, and that changing it leaves no data behind."""
+"""The data root of Docker and containerd: it must be on a mounted disk, and changing it must leave no data behind."""
 
 from __future__ import annotations
 
 import os
+import re
+import tempfile
 
+from omega.system import containerd, files
 from omega.system.errors import Failure
 
 # Directories that stay empty until the engine has containers, volumes, a swarm or images.
@@ -17,6 +20,7 @@ DOCKER_CONTENT = (
 CONTAINERD_CONTENT = ("io.containerd.content.v1.content/blobs/sha256",)
 # The engine creates these files in `volumes` at its first start, which the installation of its package triggers.
 _CREATED_AT_STARTUP = {"metadata.db", "backingFsBlockDev"}
+CONTAINERD_FOLDER = "containerd-images"  # in the data root; dockerd itself uses the name `containerd` there
 
 
 class DataError(Failure):
@@ -83,3 +87,27 @@ def check_nothing_left_behind(roots: dict[str, str]) -> None:
         f"docker.data_root: this node already has data in {' and '.join(moves)}, so nothing was changed",
         f"to move the data, run as root on this node: `{' && '.join(commands)}`, then apply again",
     )
+
+
+def containerd_config(text: str | None, folder: str) -> str:
+    """
+    Return the content of containerd's config.toml with `root` set to `folder`.
+
+    :param text: the present content, or None if there is no file
+    :raises DataError: containerd rejects the file, or an imported file overrides the root
+    """
+    lines = (text or "version = 2\n").splitlines(keepends=True)
+    end = 0
+    while end < len(lines) and not re.match(r"\s*\[", lines[end]):
+        end += 1
+    kept = [line for line in lines[:end] if not re.match(r"""\s*["']?root["']?\s*=""", line)]
+    new_config = f'root = "{folder}"\n' + "".join(kept + lines[end:])
+    with tempfile.TemporaryDirectory(prefix="rpiomega-") as scratch:
+        trial = os.path.join(scratch, "config.toml")
+        files.write(trial, new_config)
+        if (current := containerd.root(trial)) != folder:
+            raise DataError(
+                f"docker.data_root: with root = {folder} in {containerd.CONFIG} containerd uses {current}",
+                "an imported file may override it: see `containerd config dump`",
+            )
+    return new_config

@@ -7,7 +7,7 @@ import os
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from omega.board.docker import choice, config, data, engine, engine_compatibility, store
+from omega.board.docker import choice, config, data, engine, engine_compatibility
 from omega.system import containerd, files, formats, layout, mask
 
 if TYPE_CHECKING:
@@ -129,10 +129,10 @@ class DockerSettings:
         roots = {}
         if on_disk or _data_root(self.previous) != layout.DEFAULT_DOCKER_ROOT:
             old = containerd.root()
-            new = os.path.join(site_root, store.SUBDIRECTORY) if on_disk else layout.DEFAULT_CONTAINERD_ROOT
+            new = os.path.join(site_root, data.CONTAINERD_FOLDER) if on_disk else layout.DEFAULT_CONTAINERD_ROOT
             if old != new:
                 roots[old] = new  # first, because it may be inside the current data root
-                self.new_files[containerd.CONFIG] = store.with_root(files.read(containerd.CONFIG), new)
+                self.new_files[containerd.CONFIG] = data.containerd_config(files.read(containerd.CONFIG), new)
                 self.changes["containerd root"] = {"old": old, "new": new}
         roots[_data_root(self.current)] = _data_root(self.desired)
         data.check_nothing_left_behind(roots)

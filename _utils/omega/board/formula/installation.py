@@ -7,9 +7,9 @@ import os
 from dataclasses import dataclass, field
 
 from omega.agent.step import Diff, Step
-from omega.board import service
 from omega.board.formula import releases, served
 from omega.board.formula.formula_tree import BARE, commit
+from omega.board.salt import service
 from omega.board.salt.inventory import SERVED, SUMS, ServedFile, known_sums, missing_files, sum_entry
 from omega.system import apt, files, layout, process
 from omega.system.errors import Failure

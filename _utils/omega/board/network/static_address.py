@@ -16,14 +16,13 @@ from typing import Any, Optional
 from omega.agent.board import Board
 from omega.agent.files import File, apply_all
 from omega.agent.step import Diff, Step
-from omega.board import service
 from omega.board.network import links, rollback
 from omega.board.network.dhcpcd import Dhcpcd
 from omega.board.network.netplan import Netplan
 from omega.board.network.networkd import Networkd
 from omega.board.network.networkmanager import NetworkManager
 from omega.board.network.stack import MANUAL_HINT, MARK, InterfaceConfig, NetworkStack, WifiSettings
-from omega.board.salt import minion
+from omega.board.salt import minion, service
 from omega.system import arp, systemctl
 from omega.system.errors import Failure
 from omega.system.polling import until_clear

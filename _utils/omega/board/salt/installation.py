@@ -7,8 +7,7 @@ from functools import cached_property
 from typing import Optional
 
 from omega.agent.step import Diff, Step
-from omega.board import service
-from omega.board.salt import salt_onedir, salt_pip
+from omega.board.salt import salt_onedir, salt_pip, service
 from omega.board.salt.master import UNIT as MASTER
 from omega.board.salt.minion import UNIT as MINION
 from omega.board.salt.preinstall import Preinstall

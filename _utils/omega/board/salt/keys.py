@@ -9,8 +9,7 @@ from dataclasses import dataclass
 
 from omega.agent.board import Board
 from omega.agent.step import Diff, Step
-from omega.board import service
-from omega.board.salt import saltkeys
+from omega.board.salt import saltkeys, service
 from omega.board.salt.eviction import block_file
 from omega.system import files, process
 from omega.system.errors import Failure

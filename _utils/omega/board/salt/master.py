@@ -11,9 +11,8 @@ from typing import Any
 
 from omega.agent.files import File, apply_all
 from omega.agent.step import Diff, Step
-from omega.board import service
 from omega.board.formula import site_tree
-from omega.board.salt import salt_config, saltkeys
+from omega.board.salt import salt_config, saltkeys, service
 from omega.system import layout, process
 from omega.system.errors import Failure
 

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 
 from omega.agent.files import File, apply_all
 from omega.agent.step import Diff, Step
-from omega.board import mark, service
-from omega.board.salt import salt_config, saltkeys
+from omega.board import mark
+from omega.board.salt import salt_config, saltkeys, service
 from omega.system import systemctl
 from omega.system.errors import Failure
 

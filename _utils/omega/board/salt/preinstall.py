@@ -13,9 +13,8 @@ from omega.agent.board import Board
 from omega.agent.files import File, apply_all
 from omega.board import apt_repository
 from omega.board.docker import packages as docker_packages
-from omega.system import apt, apt_sources, layout, openpgp
+from omega.system import apt, apt_sources, layout, openpgp, vendor
 from omega.system.errors import Failure
-from omega.system.vendor import parse_version
 
 SPACE_MB = 2500  # for Salt, Docker and the others, with their downloads
 DOCKER_SOURCES = f"{apt_sources.PARTS}/docker.sources"
@@ -71,7 +70,7 @@ def docker_repository(board: Board, docker: VendorDocker) -> apt_repository.Repo
         return None
     stanza = apt_sources.stanza(uri, codename, ["stable"], [board.architecture()], DOCKER_KEY)
     try:
-        key = apt_repository.fetch_key(docker.key_url, docker.fingerprint.replace(" ", "").upper(), "Docker")
+        key = vendor.signing_key(docker.key_url, docker.fingerprint.replace(" ", "").upper())
     except Failure as error:
         board.log(f"leaving Docker to its states: {error}")
         return None
@@ -99,7 +98,7 @@ def prepare(board: Board, desired: Preinstall, with_docker: bool) -> list[str]:
     names = []
     for name in missing:
         versions = state["offered"].get(name)
-        if versions and max(map(parse_version, versions)) >= parse_version(desired.packages[name]):
+        if versions and max(map(vendor.parse_version, versions)) >= vendor.parse_version(desired.packages[name]):
             names.append(name)
     drop_ins = [drop_in for name, drop_in in desired.drop_ins.items() if name in names]
     apply_all(board, [File(drop_in.path, drop_in.text) for drop_in in drop_ins])

@@ -19,7 +19,7 @@ from omega.agent.step import Diff
 from omega.board import apt_repository
 from omega.board.salt import preinstall, salt_pip
 from omega.board.salt.preinstall import Preinstall
-from omega.system import apt, apt_sources, layout, openpgp, process
+from omega.system import apt, apt_sources, layout, openpgp, process, vendor
 from omega.system.errors import Failure
 
 SOURCES = f"{apt_sources.PARTS}/salt.sources"
@@ -217,7 +217,8 @@ class Onedir:
     def _repository(self) -> apt_repository.Repository:
         _, key = self._present()
         if key is None:
-            key = apt_repository.fetch_key(self.key_url, self.fingerprint, "Salt")
+            hint = "check the board's network, or set salt.source to pip in the site file"
+            key = vendor.signing_key(self.key_url, self.fingerprint, hint)
         return apt_repository.Repository({KEYRING: key, PREFERENCES: self._pin().text or ""}, self._sources())
 
     def _has_key(self) -> bool:

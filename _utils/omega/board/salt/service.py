@@ -1,4 +1,4 @@
-"""Keeps a systemd unit enabled and running, and restarts it when its program or configuration has changed."""
+"""Keeps a unit of Salt enabled and running, and restarts it when its program or configuration has changed."""
 
 from __future__ import annotations
 
