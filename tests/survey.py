@@ -54,7 +54,7 @@ def evaluate(project):
     project = plan.project
     compose.refuse(project, permissions.problems(project))
     converted = stack.convert(project) if is_stack else app.convert(project)
-    compose.refuse(project, [*ingress.problems(project, {}), *Builds(None, project).problems, *converted.problems])
+    compose.refuse(project, [*ingress.problems(project, {}), *Builds(project).problems, *converted.problems])
 
     if own := names.own_names(project, ""):
         return Result("named", ", ".join(sorted(own)))

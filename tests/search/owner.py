@@ -14,7 +14,6 @@ import pytest
 
 from omega.apps.migrate import survey
 from omega.apps.model import naming
-from omega.apps.records.record_store import AppRecord
 from omega.apps.run import control, inspection
 from omega.cluster.services.service_states import Service
 from omega.health.facts.model import NodeFacts
@@ -29,14 +28,11 @@ from omega.system import files, service_data
 from omega.system.errors import Failure
 from rpiomega.apps import lifecycle, records
 from rpiomega.apps.app_files import DeployedApp
-from rpiomega.apps.deploy import deployed_files, listing, run, stored_sources
-from rpiomega.apps.deploy.app import AppDeployment, DeployRequest
-from rpiomega.apps.deploy.build import Builds
-from rpiomega.apps.deploy.consent import PermissionRequest
-from rpiomega.apps.project import permissions, sources
-from rpiomega.apps.project.app import convert
+from rpiomega.apps.deploy import deployed_files, facts, listing, run, stored_sources
+from rpiomega.apps.deploy.spec import DeployRequest
+from rpiomega.apps.lock import DeploymentLock
+from rpiomega.apps.project import sources
 from rpiomega.apps.project.compose import Project
-from rpiomega.apps.project.names import NamePlan
 from rpiomega.health.status import services
 from rpiomega.health.status.view import ClusterView, NodeEntry
 from rpiomega.migrate import comparison, export, fetch, importing
@@ -126,6 +122,11 @@ def paths_in(text):
 
 class _PrintingCluster(Cluster):
     """Shows each plan as --dry-run would."""
+
+    @property
+    def swarm(self):
+        """The world has neither overlay networks nor an ingress, whose names could be taken."""
+        return SimpleNamespace(site=_site(), services={}, overlays=())
 
     def execute(self, plan):
         self.user.show_plan(plan)
@@ -223,12 +224,11 @@ def _deploy(cluster, command, options):
     with power.through(None):
         files.write(str(project.files[0]), repr(command.compose))
         os.makedirs(command.checkout, exist_ok=True)
-    session = _session(cluster)
+    session = cluster.session = _session(cluster)
     session.site_file = Path(command.checkout, "site.sls")
     request = DeployRequest(node=options.node, pull=options.pull, timeout=TIMEOUT, allow=tuple(options.allow))
     request = replace(request, no_backup=options.no_backup)
-    with _without_ssh(cluster) as patch:
-        patch.setattr(run, "prepare", lambda *_: _prepare_deployment(cluster, project, request))
+    with _without_ssh(cluster):
         run.deploy(session, project, request)
 
 
@@ -264,10 +264,18 @@ def _export(cluster, app):
 @contextlib.contextmanager
 def _without_ssh(cluster):
     """Let the actions reach the master through a cluster. Yield the MonkeyPatch."""
+
+    @contextlib.contextmanager
+    def hold(_session, name, timeout):
+        with cluster.lock(name, timeout):
+            yield DeploymentLock(name)
+
     with pytest.MonkeyPatch.context() as patch:
-        for module in (deployed_files, listing, stored_sources):
+        for module in (deployed_files, facts, listing, stored_sources):
             patch.setattr(module, "connect_master", lambda session: session.master())
-        patch.setattr(run.lock, "hold", lambda _, name, timeout: cluster.lock(name, timeout))
+        for module in (run, importing):
+            patch.setattr(module, "SshCluster", lambda _: cluster)
+        patch.setattr(run.lock, "hold", hold)
         patch.setattr(records, "read", lambda *_: cluster.read_records())
         patch.setattr(records, "require_own", lambda *_: None)
         yield patch
@@ -291,38 +299,19 @@ def _session(cluster):
     )
 
 
-def _prepare_deployment(cluster, project, request):
-    """As `run.prepare`, without its choice of a kind and a name."""
-    session = _session(cluster)
-    recorded = cluster.read_records()
-    previous = recorded.get(project.name)
-    converted = convert(project)
-    wanted = permissions.wanted(project, converted.compose, session.site, False, recorded)
-    record = AppRecord(**vars(replace(run._new_record(project, request, previous), permissions=wanted)))
-    consent = PermissionRequest(session, cluster, project.name, previous, set(request.allow))
-    cluster.session = session
-    lock = SimpleNamespace(publish=lambda progress: None)
-    deployment = AppDeployment(cluster, project, converted, Builds(session, project), recorded, lock)
-    return deployment if deployment.prepare(record, request, converted.problems, consent, NamePlan(project)) else None
-
-
 def _import(cluster, command, options, listed):
     """Run the real command, with stand-ins for SSH, for reading Compose files and proxies, and for the site file."""
     _, host, app = options.words
     session = cluster.session = _session(cluster)
     session.site = session.site.model_copy(update={"apps": listed})
-    vars(session).update(site_file=Path("/projects/site.yaml"), wait=0, pool=None, log_folder=None)
+    vars(session).update(site_file=Path("/projects/site.yaml"))
     vars(session).update(require_swarm=lambda: None, confirm=lambda: True)
-
-    def prepare(muted, project, request, _lock):
-        own = _PrintingCluster(SITE, cluster.transport, command, muted.dry_run)
-        return _prepare_deployment(own, project, request)
 
     old_host = OldHost(host, cluster.call(host, survey.read), is_node=True)
     with _without_ssh(cluster) as patch:
         patch.setattr(importing, "_connected", lambda *_: contextlib.nullcontext((cluster, old_host)))
         patch.setattr(fetch, "_load", lambda name, paths, *_: _project(name, command.compose, paths[0].parent))
-        patch.setattr(run, "prepare", prepare)
+        patch.setattr(listing, "located", lambda _, project: project)
         patch.setattr(ProxyImport, "settle", lambda _, candidates, *__: (candidates, []))
         patch.setattr(listing, "remember", lambda _, project: listed.update({project.name: None}))
         patch.setattr(sources, "ignore_in_git", lambda *_: None)

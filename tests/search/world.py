@@ -118,6 +118,7 @@ class World:
             patch.setattr(mount_health, "call_with_timeout", lambda key, function, timeout: function())
             for module in ("plans.copier", "plans.importing", "apps.migrate.originals"):
                 patch.setattr(f"omega.{module}.ThreadPoolExecutor", lambda *_: _SameThread())
+            patch.setattr("rpiomega.apps.deploy.facts.ThreadPoolExecutor", lambda *_: _SameThread())
             patch.setattr(signal, "setitimer", lambda *_: None)  # no command runs beside a first backup
             patch.setattr(journal, "RESERVE", 1 << 18)
             patch.setattr(os, "sync", lambda: None)

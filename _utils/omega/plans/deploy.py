@@ -46,6 +46,7 @@ class DeployFacts:
     :param proposal: of `with_proposal`
     :param removed: the record of a removed app of this name, whose data the node still has
     :param was_elsewhere: a removed app of this name was on another node
+    :param is_imported: an import has started the app. It has accepted writes, so a failure undoes nothing
     """
 
     site: SiteFacts
@@ -64,21 +65,60 @@ class DeployFacts:
     proposal: Proposal = field(default_factory=Proposal)
     removed: AppRecord | None = None
     was_elsewhere: bool = False
+    is_imported: bool = False
 
     @property
     def is_update(self) -> bool:
         """Whether a service changes. A new variable or file may start a migration of the data, like a new image."""
         return self.previous is not None and self.previous.services != self.record.services
 
+    @property
+    def deployed(self) -> AppRecord | None:
+        """The `previous` record, if the swarm has its supervisor."""
+        return self.previous if self.record.version.name in self.placement.apps else None
 
-def with_uses(cluster: Cluster, node: str, version: AppVersion, old: AppVersion | None) -> AppVersion:
-    """Return a version that knows its libraries: from its labels, from `old`, or by asking about each new host path."""
+    @property
+    def files_to_send(self) -> dict[str, Path | bytes]:
+        """The `sources` that the node needs."""
+        return {path: source for path, source in self.sources.items() if path in self.report.files_to_send}
+
+    @property
+    def changes(self) -> list[str]:
+        """The result of `describe_changes`."""
+        old = self.previous.version if self.previous else None
+        return list(describe_changes(old, self.record.version, self.record.node, self.images))
+
+    @property
+    def is_up_to_date(self) -> bool:
+        """Whether the node already has this version with its files, and the swarm has its routes."""
+        if not self.deployed or not supervisor_service.is_same(self.deployed, self.record):
+            return False
+        return self.report.installed == self.record.version.id and not self.files_to_send and not self.changes
+
+
+def with_known_uses(version: AppVersion, old: AppVersion | None) -> AppVersion:
+    """Return a version with the `uses` of its labels, and of `old`."""
     uses = (old.uses if old else {}) | ownership.labelled_uses(version)
     uses = {path: use for path, use in uses.items() if use != SHARED or version.paths().get(path) == SHARED}
+    return replace(version, uses=uses)
+
+
+def paths_without_use(version: AppVersion) -> list[str]:
+    """Return the host paths of which a version does not know whether they are libraries."""
     folder = naming.folder_of(version.name)
-    new_paths = [path for path in version.data_paths() if path not in uses and not within(path, folder)]
-    guesses = cluster.query(node, libraries.suggest, version.without_settings(), new_paths) if new_paths else {}
-    for path in new_paths:
+    return [path for path in version.data_paths() if path not in version.uses and not within(path, folder)]
+
+
+def guess_libraries(cluster: Cluster, node: str, version: AppVersion) -> dict[str, bool]:
+    """Return `libraries.suggest` for the `paths_without_use`, from their content on a node."""
+    paths = paths_without_use(version)
+    return cluster.query(node, libraries.suggest, version.without_settings(), paths) if paths else {}
+
+
+def ask_uses(cluster: Cluster, version: AppVersion, paths: Sequence[str], guesses: Mapping[str, bool]) -> AppVersion:
+    """Return a version that knows which of these paths are libraries. `guesses`: of `guess_libraries`."""
+    uses = dict(version.uses)
+    for path in paths:
         question = f"Is {path} a library, such as photos or films, which a rollback or a restore must not rewind?"
         if path in guesses and cluster.ask(question, guesses[path]):
             uses[path] = ownership.LIBRARY
@@ -87,6 +127,16 @@ def with_uses(cluster: Cluster, node: str, version: AppVersion, old: AppVersion 
             uses[path] = ownership.OWN if guesses.get(path, True) else libraries.UNDECIDED
             cluster.say(f"{path} is the app's data: rollbacks and restores include it (`rpiomega help data libraries`)")
     return replace(version, uses=uses)
+
+
+def ask_read_only(cluster: Cluster, version: AppVersion, paths: Sequence[str]) -> AppVersion:
+    """Return a version that knows which of these read-only paths belong in the backups."""
+    answers = dict(version.read_only_backups)
+    for path in paths:
+        answers[path] = cluster.ask(f"{version.name} only reads {path}. Include it in the backups?", True)
+        outcome = "is backed up" if answers[path] else "is not backed up"
+        cluster.say(f"{path} {outcome}; `backup.volumes` changes that (`rpiomega help backup`)")
+    return replace(version, read_only_backups=answers)
 
 
 def with_proposal(cluster: Cluster, facts: DeployFacts) -> DeployFacts:
@@ -126,14 +176,11 @@ def plan_deploy(facts: DeployFacts) -> Plan:
     app = version.name
     node = facts.record.node
     old = facts.previous.version if facts.previous else None
-    notes = list(describe_changes(old, version, node, facts.images))
-    plan = Plan(notes=notes, needs_confirmation=False, interrupt_hint=RELEASE_INTERRUPTED)
+    plan = Plan(notes=facts.changes, needs_confirmation=False, interrupt_hint=RELEASE_INTERRUPTED)
 
-    sources = {path: source for path, source in facts.sources.items() if path in facts.report.files_to_send}
-    deployed = facts.previous if app in facts.placement.apps else None
-    has_same_routes = deployed is not None and supervisor_service.is_same(deployed, facts.record)
-    is_up_to_date = has_same_routes and facts.report.installed == version.id and not sources and not notes
-    release = Release(facts.record, deployed, facts.previous, "is up to date", may_retry=True)
+    sources = facts.files_to_send
+    is_up_to_date = facts.is_up_to_date
+    release = Release(facts.record, facts.deployed, facts.previous, "is up to date", may_retry=True)
     release.name_search = facts.name_search
     if not is_up_to_date:
         release = replace(release, outcome="was deployed", has_upload=bool(sources), started=facts.started)
@@ -156,7 +203,9 @@ def plan_deploy(facts: DeployFacts) -> Plan:
     if paths := _new_data(old, version):
         volumes = [naming.folder_of(app), *version.paths(), *sorted(version.names("volumes"))]
         plan.follow_up.append(ReportBackup(node, paths, volumes))
-    plan.follow_up.append(RequireAcceptance(release))
+    plan.follow_up.append(RequireAcceptance(release, only_warns=facts.is_imported))
+    if facts.is_imported:
+        return replace(plan, operations=[], follow_up=[*plan.operations, *plan.follow_up], notes=[])
     return plan
 
 
@@ -244,6 +293,33 @@ def candidate_nodes(site: SiteFacts, placement: Placement, version: AppVersion, 
     return candidates
 
 
+def choose_node(
+    site: SiteFacts,
+    placement: Placement,
+    records: Mapping[str, AppRecord],
+    version: AppVersion,
+    requested: str,
+    reports: dict[str, NodeReport],
+) -> tuple[str, list[str]]:
+    """
+    Return the node of an app, and the warnings about it. Raise Refused (``no_node``).
+
+    :param records: the master's, of all apps
+    :param reports: of the `candidate_nodes`
+    """
+    app = version.name
+    old = records[app].version if app in records else None
+    neighbours = find_neighbours(site, placement, version, records)
+    if not requested and not placement.holder(app):
+        reports = beside_neighbours(app, neighbours, reports)
+    demand = MemoryDemand.of(version, placement, records)
+    node = best_node(site, placement, reports, demand)
+    warnings = check_neighbours(app, old, node, neighbours)
+    if not old or demand.app > memory.needed_by(old):
+        warnings += demand.warnings(node, reports[node].memory)
+    return node, warnings
+
+
 @dataclass(frozen=True)
 class Neighbour:
     """
@@ -318,9 +394,9 @@ def check_neighbours(app: str, old: AppVersion | None, node: str, neighbours: Se
                 warnings.append(f"warning: {app} shares {neighbour}, and stays behind when {name} fails over")
             continue
         cause = f"{app} on {node} cannot share {neighbour}"
-        cure = f"rpiomega move {name} --to {node}"
+        hint = f"rpiomega move {name} --to {node}"
         if neighbour.is_required and not (old and groups.docker_tie(old, neighbour.version)):
-            raise Refused("no_node", cause, f"first: {cure}; or run {app} on {neighbour.node}")
+            raise Refused("no_node", cause, f"first: {hint}; or run {app} on {neighbour.node}")
         warnings.append(f"warning: {cause}: each node has its own")
     return warnings
 
@@ -403,15 +479,21 @@ class Upload(Operation):
 
 @dataclass
 class RequireAcceptance(Operation):
-    """Fails the command if the app rejects the requests at one of its names. The app keeps running."""
+    """Fails the command, or `only_warns`, if the app rejects the requests at one of its names. It keeps running."""
 
     release: Release
+    only_warns: bool
 
     def describe(self) -> list[str]:
         return []
 
     def run(self, cluster: Cluster) -> None:
-        self.release.urls.require_acceptance(self.release.urls.routes)
+        try:
+            self.release.urls.require_acceptance(self.release.urls.routes)
+        except Refused as error:
+            if not self.only_warns:
+                raise
+            cluster.warn(f"warning: {error}")
 
 
 @dataclass

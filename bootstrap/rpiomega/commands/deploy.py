@@ -12,8 +12,8 @@ from omega.plans.rollback import RollbackRequest
 from omega.plans.update import UpdateOptions
 from omega.system import rfc3339
 from rpiomega.apps import lifecycle
-from rpiomega.apps.deploy import listed, proxy, run
-from rpiomega.apps.deploy.app import DeployRequest
+from rpiomega.apps.deploy import listed, proxy
+from rpiomega.apps.deploy.spec import APP, STACK, DeployRequest
 from rpiomega.apps.project import compose
 from rpiomega.backup import jobs
 from rpiomega.commands import options
@@ -56,7 +56,7 @@ class _DeployCommand(options.SectionedCommand):
 @click.option("--name", default="", help="The project's name; default: `name` in the file, or the file's directory.")
 @click.option("--env-file", "env_files", multiple=True, type=options.EXISTING_FILE, help="Use instead of .env.")
 @click.option("--profile", "profiles", multiple=True, help="Also deploy the services of this profile.")
-@click.option("--kind", type=click.Choice([run.APP, run.STACK]), help="Default: a stack if the file needs Swarm.")
+@click.option("--kind", type=click.Choice([APP, STACK]), help="Default: a stack if the file needs Swarm.")
 @click.option("--node", type=options.NODE, help="The node of a new app; default: the one that has its data or devices.")
 @click.option(
     "--ingress",

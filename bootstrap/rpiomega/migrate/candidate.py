@@ -8,6 +8,7 @@ from typing import Any
 
 from omega.apps.migrate.survey import Original, Survey
 from omega.apps.records.record_store import AppRecord
+from rpiomega.apps.deploy import listing
 from rpiomega.apps.project.compose import Project
 from rpiomega.migrate.data import DataPath
 from rpiomega.migrate.fetch import ProjectFiles
@@ -70,5 +71,5 @@ class Candidate:
     def load(self, site_folder: Path) -> Project:
         """Read the project from a site folder that has its `files`, and keep it as `project`. Raise BadInput."""
         assert self.files
-        self.project = self.files.load(site_folder, with_override=bool(self.override))
+        self.project = listing.located(site_folder, self.files.load(site_folder, with_override=bool(self.override)))
         return self.project

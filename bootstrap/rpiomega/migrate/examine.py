@@ -3,21 +3,24 @@
 from __future__ import annotations
 
 import contextlib
+import copy
 from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from omega.apps.data import libraries
 from omega.apps.images import images
 from omega.apps.migrate import originals, survey
 from omega.apps.migrate.survey import Container, Original, Survey
-from omega.apps.model import groups, image_names, naming, ownership, permissions
+from omega.apps.model import groups, image_names, ownership, permissions
 from omega.apps.model.mounts import normalized
 from omega.apps.model.path_index import PathIndex
 from omega.apps.model.permissions import Footprint
 from omega.apps.model.version import AppVersion
+from omega.apps.records.record_store import AppRecord
 from omega.apps.run import control
+from omega.plans.deploy import guess_libraries, paths_without_use
 from omega.plans.facts import manager_logins
 from omega.plans.importing import AGAIN
 from omega.system.errors import Failure
@@ -25,9 +28,11 @@ from omega.system.service_data import is_system_path, within
 from rpiomega.apps import records
 from rpiomega.apps.cluster import SshCluster
 from rpiomega.apps.deploy import listing, run
-from rpiomega.apps.deploy.app import AppDeployment, DeployRequest, ImportedFrom
+from rpiomega.apps.deploy.decision import Decision, decide
+from rpiomega.apps.deploy.facts import gather_cluster, gather_node
+from rpiomega.apps.deploy.spec import APP, DeployRequest, ImportedFrom, choose_kind, resolve
 from rpiomega.apps.lock import DeploymentLock
-from rpiomega.apps.project import names
+from rpiomega.apps.project import compose, names
 from rpiomega.apps.project.app import convert
 from rpiomega.apps.project.compose import Project
 from rpiomega.errors import BadInput, Refused
@@ -35,7 +40,6 @@ from rpiomega.migrate import data, fetch, findings, override
 from rpiomega.migrate.candidate import Candidate, OldHost
 from rpiomega.migrate.destination import Destination
 from rpiomega.migrate.proxy import ProxyImport
-from rpiomega.remote.session import Session
 
 Group = list[Candidate]
 
@@ -51,33 +55,6 @@ class ImportRequest:
     with_registry_auth: bool = False
     timeout: int = 300
     proxy: str = ""
-
-
-@dataclass
-class _Muted(Session):
-    """A session that asks nothing, and keeps its output in `lines` until `is_muted` ends."""
-
-    lines: list[str] = field(default_factory=list)
-    is_muted: bool = True
-
-    @classmethod
-    def of(cls, session: Session, site_folder: Path, dry_run: bool) -> _Muted:
-        """Return one with the site and the connections of a session, as if its site file were in `site_folder`."""
-        muted = cls(site_folder / session.site_file.name, wait=session.wait, dry_run=dry_run, yes=True)
-        vars(muted).update(site=session.site, pool=session.pool, log_folder=session.log_folder)
-        return muted
-
-    def say(self, *lines: str) -> None:
-        if self.is_muted:
-            self.lines += lines
-        else:
-            super().say(*lines)
-
-    def warn(self, *lines: str) -> None:
-        if self.is_muted:
-            self.lines += lines
-        else:
-            super().warn(*lines)
 
 
 class Examination:
@@ -267,15 +244,18 @@ class Examination:
         if holder not in ("", candidate.node):
             hint = f"add --node {holder}, which sets it aside; or delete it: rpiomega rm {candidate.name} --volumes"
             raise Refused("other_data", f"{holder} has the data of an earlier app {candidate.name}", hint)
-        muted = _Muted.of(session, self._site_folder, dry_run=True)
-        deployment = self._prepare(muted, candidate, DeploymentLock(candidate.name))
-        candidate.record = deployment.facts.record
+        dry_run = copy.copy(self.cluster)
+        dry_run.dry_run = True
+        decision = self._decide(dry_run, candidate)
+        record = run.build(dry_run, decision, DeploymentLock(candidate.name)).record
+        assert isinstance(record, AppRecord)
+        candidate.record = record
         domain = session.site.ingress.domain
-        candidate.names = [f"{name}.{domain or 'local'}" for name in names.likely_names(deployment.name_plan, domain)]
-        for line in muted.lines:
-            if line.startswith(("note: ", "warning: ", "without --dry-run")):
-                candidate.notes.append(line.removeprefix("note: "))
-        candidate.notes += [f"service {name} is built again from its Dockerfile" for name in deployment.builds.specs]
+        likely = names.likely_names(decision.spec.name_plan, domain)
+        candidate.names = [f"{name}.{domain or 'local'}" for name in likely]
+        candidate.notes += [*decision.warnings, *decision.notes]
+        candidate.notes += [f"without --dry-run this is refused: {refusal}" for refusal in decision.refusals]
+        candidate.notes += [f"service {name} is built again from its Dockerfile" for name in decision.node.builds.specs]
         candidate.notes += self._notes_on_the_move(candidate)
 
     def _notes_on_the_move(self, candidate: Candidate) -> Iterator[str]:
@@ -306,28 +286,22 @@ class Examination:
 
     # -- the deployment ------------------------------------------------------------------------------------
 
-    def prepare(self, candidate: Candidate, lock: DeploymentLock) -> AppDeployment:
-        """Pull or build the images of a candidate's `project`, and return its deployment. It asks nothing."""
-        session = self.cluster.session
-        muted = _Muted.of(session, session.site_file.parent, dry_run=False)
-        session.say(f"getting the images of {candidate.name} on {candidate.node}")
-        try:
-            deployment = self._prepare(muted, candidate, lock)
-        except Failure:
-            session.say(*muted.lines)  # such as those of a build
-            raise
-        finally:
-            muted.is_muted = False
+    def build(self, cluster: SshCluster, candidate: Candidate, lock: DeploymentLock) -> run.Built:
+        """Pull or build the images of a candidate's `project`. `cluster` has read nothing before the `lock`."""
+        cluster.say(f"getting the images of {candidate.name} on {candidate.node}")
+        decision = self._decide(cluster, candidate)
+        compose.refuse(decision.spec.project, decision.refusals)
+        built = run.build(cluster, decision, lock)
         if not candidate.is_resumed:
-            self._require_same_builds(candidate, deployment)
-        return deployment
+            self._require_same_builds(candidate, built)
+        return built
 
-    def _require_same_builds(self, candidate: Candidate, deployment: AppDeployment) -> None:
+    def _require_same_builds(self, candidate: Candidate, result: run.Built) -> None:
         """A base image may have moved on to a version that converts the data. Raise Refused."""
-        assert candidate.project
-        version = deployment.facts.record.version
+        assert candidate.project and isinstance(result.record, AppRecord)
+        version = result.record.version
         built = {}
-        for name, builder in deployment.builds.users.items():
+        for name, builder in result.builder.builds.users.items():
             image = version.located(version.services[name]["image"])
             built[name] = (builder, self.cluster.query(candidate.node, survey.read_image, image))
         if built and (problems := list(findings.of_builds(candidate.original, candidate.project, built))):
@@ -341,12 +315,13 @@ class Examination:
             if present.get(name) != self._examined[name]:
                 raise Refused("changed", f"the containers of {name} have changed since they were compared", AGAIN)
 
-    def _prepare(self, session: Session, candidate: Candidate, lock: DeploymentLock) -> AppDeployment:
+    def _decide(self, cluster: SshCluster, candidate: Candidate) -> Decision:
+        """Return the decision of `deploy`. The import's one question stands for its confirmations."""
         assert candidate.project
         pins = self._choose_images(candidate, candidate.project)
         project = _pinned(candidate.project, pins)
         request = DeployRequest(
-            kind=run.APP,
+            kind=APP,
             node=candidate.node,
             build=True,
             with_registry_auth=self.request.with_registry_auth,
@@ -354,12 +329,15 @@ class Examination:
             allow=(permissions.ALL,),
             original=ImportedFrom(pins, self._guess_uses(project), self.host.is_node),
         )
-        deployment = run.prepare(session, project, request, lock)
-        assert isinstance(deployment, AppDeployment)
-        if deployment.facts.report.adopted:
-            volume = min(deployment.facts.report.adopted)
-            raise Refused("other_data", f"{candidate.node} has a volume {volume} with other data", "remove it first")
-        return deployment
+        facts = gather_cluster(cluster, candidate.name)
+        request = listing.with_answers(cluster.session, project, request, facts.previous)
+        kind, _ = choose_kind(project, request, facts)
+        spec = resolve(project, kind, request, facts)
+        decision = decide(spec, facts, gather_node(cluster, spec, facts))
+        if adopted := decision.node.report.adopted:
+            cause = f"{candidate.node} has a volume {min(adopted)} with other data"
+            raise Refused("other_data", cause, "remove it first")
+        return decision
 
     def _choose_images(self, candidate: Candidate, project: Project) -> dict[str, str]:
         """Return the pins of the images that run, except those that have to be built instead. Raise Refused."""
@@ -378,8 +356,8 @@ class Examination:
     def _guess_uses(self, project: Project) -> dict[str, str]:
         """Return `AppVersion.uses` for the host paths, from their content on the old host."""
         version = convert(project).version
-        paths = [path for path in version.data_paths() if not within(path, naming.folder_of(version.name))]
-        guesses = self.cluster.query(self.host.name, libraries.suggest, version.without_settings(), paths)
+        guesses = guess_libraries(self.cluster, self.host.name, version)
+        paths = paths_without_use(version)
         return {path: ownership.LIBRARY if guesses.get(path) else libraries.UNDECIDED for path in paths}
 
 

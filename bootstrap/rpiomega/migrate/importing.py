@@ -12,14 +12,13 @@ from omega.apps.migrate import originals, survey
 from omega.apps.model import naming, permissions
 from omega.apps.run import release
 from omega.plans import importing
-from omega.plans.deploy import Upload
+from omega.plans.deploy import DeployFacts, Upload, plan_deploy
 from omega.plans.importing import AGAIN, Newcomer
 from omega.system.errors import Failure
 from omega.system.service_data import within
 from rpiomega.apps import lock
 from rpiomega.apps.cluster import SshCluster
-from rpiomega.apps.deploy import listing
-from rpiomega.apps.deploy.app import AppDeployment
+from rpiomega.apps.deploy import listing, run
 from rpiomega.apps.project import sources
 from rpiomega.errors import BadInput, ChecksFailed, Refused, on_interrupt
 from rpiomega.migrate import table
@@ -146,23 +145,27 @@ def _import_group(examination: Examination, group: Group) -> None:
     with contextlib.ExitStack() as stack:
         names = sorted(candidate.name for candidate in group)
         locks = {name: stack.enter_context(lock.hold(session, name, timeout)) for name in names}
-        deployments = {}
+        current = SshCluster(session)  # the groups before this one have changed the swarm
+        built = {}
+        facts = {}
         for candidate in group:
             _write_files(session, candidate)
-            deployments[candidate.name] = examination.prepare(candidate, locks[candidate.name])
+            built[candidate.name] = examination.build(current, candidate, locks[candidate.name])
+            facts[candidate.name] = run.gather_plan_facts(current, built[candidate.name])
 
         examination.require_same_containers(group)
         destination = Destination(cluster, examination.host, node, group)
         if problems := destination.problems():  # the groups before it have taken space
             raise Refused("cannot_import", "; ".join(problems))
         resumed = [candidate for candidate in group if candidate.is_resumed]
-        newcomers = [_newcomer(destination, item, deployments[item.name]) for item in group if not item.is_resumed]
+        newcomers = [_newcomer(destination, item, facts[item.name]) for item in group if not item.is_resumed]
         for candidate in resumed:
             cluster.call(node, release.start_received, candidate.name)
         if newcomers:
             cluster.execute(importing.plan_import(newcomers, examination.host.name, node, timeout))
         for candidate in group:
-            _finish(examination, candidate, deployments[candidate.name])
+            _finish(examination, current, candidate, facts[candidate.name])
+            built[candidate.name].builder.collect()
 
 
 def _write_files(session: Session, candidate: Candidate) -> None:
@@ -173,9 +176,8 @@ def _write_files(session: Session, candidate: Candidate) -> None:
     candidate.load(folder)
 
 
-def _newcomer(destination: Destination, candidate: Candidate, deployment: AppDeployment) -> Newcomer:
+def _newcomer(destination: Destination, candidate: Candidate, facts: DeployFacts) -> Newcomer:
     """Return what to copy. The project's files come from the original too, which has their owners."""
-    facts = deployment.facts
     newcomer = destination.newcomer(candidate, facts.record.version)
     folder = naming.folder_of(candidate.name)
     real_folder = newcomer.trees[0].path
@@ -183,11 +185,10 @@ def _newcomer(destination: Destination, candidate: Candidate, deployment: AppDep
     rest = {path: source for path, source in facts.sources.items() if not any(within(path, item) for item in copied)}
     if rest and facts.upload:
         newcomer.upload = Upload(candidate.name, candidate.node, rest, facts.upload)
-    deployment.facts = replace(facts, sources={}, removed=None)
     return newcomer
 
 
-def _finish(examination: Examination, candidate: Candidate, deployment: AppDeployment) -> None:
+def _finish(examination: Examination, current: SshCluster, candidate: Candidate, facts: DeployFacts) -> None:
     """Give a running app its record, supervisor and names. It has accepted writes, so a failure undoes nothing."""
     cluster = examination.cluster
     session = cluster.session
@@ -195,9 +196,10 @@ def _finish(examination: Examination, candidate: Candidate, deployment: AppDeplo
     handover = candidate.original.handover
     assert candidate.project
     try:
-        deployment.run_imported()  # first, because `rm` needs the record
-        if candidate.is_resumed and handover and not deployment.previous:
-            version = deployment.facts.record.version
+        # First, because `rm` needs the record.
+        plan_deploy(replace(facts, sources={}, removed=None, is_imported=True)).run(current)
+        if candidate.is_resumed and handover and not facts.previous:
+            version = facts.record.version
             importing.require_same_answers(cluster, node, version, handover.answers, examination.request.timeout)
         listing.remember(session, candidate.project)
         cluster.call(examination.host.name, originals.set_phase, [candidate.name], originals.FINISHED)

@@ -12,7 +12,7 @@ from omega.apps.migrate import survey
 from omega.apps.records.record_store import AppRecord, DeploymentRecord
 from omega.system import input_limits, limited_yaml, routes, small_files
 from rpiomega.apps.cluster import SshCluster
-from rpiomega.apps.deploy import listing, run
+from rpiomega.apps.deploy import facts, listing
 from rpiomega.apps.deploy import proxy as question
 from rpiomega.apps.project import ingress
 from rpiomega.apps.project.compose import Project
@@ -84,7 +84,7 @@ class ProxyImport:
                 _apply(candidate, if_kept)
             return candidates, []
 
-        answer = answer or question.ask(self.cluster.session, proxy, changes.plan)
+        answer = answer or question.Undecided(proxy, changes.plan).ask(self.cluster.session)
         if answer == question.INGRESS:
             question.require_readable([proxy])
             lines = ["", f"The ingress replaces {proxy}:", *question.describe(changes.plan)]
@@ -162,7 +162,7 @@ class ProxyImport:
                 containers += [_as_reported(item, candidate.name, REFUSED) for item in candidate.original.containers]
         containers += [_as_reported(item, "docker-run", "is in no Compose project") for item in self.host.survey.loose]
         addresses = [self.host.name, f"{self.host.name}.local", self.host.address, self._address()]
-        taken = run.taken_names(self.cluster.swarm, *(candidate.name for candidate in candidates))
+        taken = facts.taken_names(self.cluster.swarm, *(candidate.name for candidate in candidates))
         domain = self.cluster.session.site.ingress.domain
         return Household(containers, list(filter(None, addresses)), taken, domain, recognition.find(containers))
 

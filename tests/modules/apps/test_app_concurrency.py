@@ -13,7 +13,7 @@ from omega.apps.model import naming
 from omega.apps.run import placement
 from omega.system import dockerd
 from rpiomega.apps import lock
-from rpiomega.apps.deploy import app as app_deployment
+from rpiomega.apps.deploy import run
 from rpiomega.commands import cli
 from rpiomega.errors import Refused
 
@@ -50,7 +50,7 @@ def test_an_app_is_listed_during_its_pull_but_not_after_a_refusal(site, app, mon
         assert not app.command("logs").stdout
         raise Refused("pulled", "the test ends the deployment")
 
-    monkeypatch.setattr(app_deployment, "read_images", pull)
+    monkeypatch.setattr(run, "read_images", pull)
     assert app.deploy("--node=pi2", code=1).exception.__cause__.kind == "pulled"
     assert app.name not in listed(site)
 
@@ -72,7 +72,7 @@ def test_a_silent_workstation_loses_the_lock_and_starts_nothing(site, app, monke
         return {}
 
     monkeypatch.setattr(lock, "HEARTBEAT_TIMEOUT", 1)
-    monkeypatch.setattr(app_deployment, "read_images", pull)
+    monkeypatch.setattr(run, "read_images", pull)
     assert app.deploy("--node=pi1", code=1).exception.__cause__.kind == "lock_lost"
     assert not app.containers(stopped_too=True)
 

@@ -21,7 +21,7 @@ from omega.cluster.services.service_states import is_swarm_manager
 from omega.system import layout
 from rpiomega.apps import lock, records
 from rpiomega.apps.deploy import listing, stored_sources
-from rpiomega.apps.deploy.app import DeployRequest
+from rpiomega.apps.deploy.spec import DeployRequest
 from rpiomega.apps.project import app, compose, sources
 from rpiomega.backup import site_files
 from rpiomega.commands import cli

@@ -43,20 +43,20 @@ def convert(request, tmp_path, monkeypatch):
 
 
 def upload(converted):
-    return PendingUpload(converted, NodeReport(files_to_send=list(converted.sources), free=252 * GB))
+    return PendingUpload.of(converted, NodeReport(files_to_send=list(converted.sources), free=252 * GB))
 
 
 def test_what_would_fill_the_disk_is_refused_unless_the_node_has_it(convert):
     assert upload(convert(250 * GB)).problems()
     assert not upload(convert(200 * GB)).problems()
-    assert not PendingUpload(convert(966 * GB), NodeReport()).problems()
+    assert not PendingUpload.of(convert(966 * GB), NodeReport()).problems()
 
 
 def test_only_a_large_upload_needs_consent(convert):
-    assert upload(convert(1000)).confirm(Session(), "a")
-    assert upload(convert(2 * GB)).confirm(Session(yes=True), "a")
+    assert upload(convert(1000)).confirmation("a").ask(Session())
+    assert upload(convert(2 * GB)).confirmation("a").ask(Session(yes=True))
     with pytest.raises(BadInput):
-        upload(convert(2 * GB)).confirm(Session(), "a")
+        upload(convert(2 * GB)).confirmation("a").ask(Session())
 
 
 def test_a_change_of_large_files_is_noticed(convert):

@@ -169,7 +169,7 @@ def test_routes_move_to_the_supervisor(project):
 def test_a_taken_name_is_a_problem_and_a_misspelled_key_a_note(project):
     loaded = project("x-ingress: {name: pi, port: 80}", "  b: {image: b, x-ingres: {name: b, port: 80}, x-other: 1}")
     assert len(list(ingress.problems(loaded, {"pi": "a node"}))) == 1
-    assert ["x-ingres " in note for note in loaded.notes] == [True]
+    assert ["x-ingres " in note for note in ingress.notes(loaded)] == [True]
 
 
 @pytest.mark.parametrize(

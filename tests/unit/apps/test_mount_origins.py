@@ -15,7 +15,7 @@ VOLUME = f"{naming.folder_of('blog')}/volumes/db"
 
 @pytest.fixture
 def deploy(tmp_path):
-    """deploy(mounts, files) returns the result of `origins.confirm`, without a terminal."""
+    """deploy(mounts, files) returns whether the questions of `origins.review` let it go on, without a terminal."""
 
     def run(mounts, files, session=None, is_first=True, earlier="", permissions=(), **report):
         for name in files:
@@ -25,7 +25,8 @@ def deploy(tmp_path):
         record = AppRecord(0, 0, version=converted.version, node="a", permissions=dict.fromkeys(permissions, ""))
         report = NodeReport(files_to_send=list(converted.sources), **report)
         old = None if is_first else convert(earlier or mounts).version
-        return origins.confirm(session or Session(), record, old, converted.sources, report)
+        questions = origins.review(record, old, converted.sources, report)
+        return all(question.ask(session or Session()) for question in questions)
 
     def convert(mounts):
         model = {section: {} for section in compose.SECTIONS}

@@ -18,6 +18,7 @@ from rpiomega.apps.proxy import handover, overrides, recognition
 from rpiomega.apps.proxy.container import Container
 from rpiomega.apps.proxy.handover import Household
 from rpiomega.errors import BadInput
+from rpiomega.remote.session import Session
 
 ANNA = "anna:$apr1$abcdefgh$0123456789abcdefghijk."
 OPEN = [{"name": "blog", "port": 8000}]
@@ -396,15 +397,6 @@ def load(tmp_path):
     return load
 
 
-@pytest.fixture
-def session():
-    site = SimpleNamespace(ingress=SimpleNamespace(domain=""))
-    warnings = []
-    return SimpleNamespace(
-        site=site, yes=False, say=print, warn=lambda *lines: warnings.extend(lines), warnings=warnings
-    )
-
-
 def named_services(project):
     """Return the services that the ingress serves, or to which `deploy` may give a name."""
     plan = names.plan_name(project, names.NameFacts())
@@ -412,26 +404,30 @@ def named_services(project):
     return routed | {candidate.service for candidate in plan.candidates}
 
 
-def test_the_question_needs_a_terminal_and_the_ingress_then_gets_the_labels(load, session, monkeypatch):
+def test_the_question_needs_a_terminal_and_the_ingress_then_gets_the_labels(load, monkeypatch):
     project = load(ONE_FILE)
-    with pytest.raises(BadInput):
-        question.settle(session, project, "", {})
-    assert question.settle(session, project, "", {}, is_decided=True)[0].services.keys() == project.services.keys()
+    with pytest.raises(question.Undecided) as undecided:
+        question.settle(project, "", {}, "")
+    with pytest.raises(BadInput, match="--proxy ADDRESS"):
+        undecided.value.ask(Session())
+    assert question.settle(project, "", {}, "", is_decided=True).project.services.keys() == project.services.keys()
 
     stdin = io.StringIO("yes\ningress\n")
     stdin.isatty = lambda: True
     monkeypatch.setattr(sys, "stdin", stdin)
-    project, answer = question.settle(session, project, "", {})
-    assert (answer, sorted(project.services), project.model["volumes"]) == ("ingress", ["admin", "blog"], {})
+    outcome = question.settle(project, undecided.value.ask(Session()), {}, "")
+    project = outcome.project
+    assert (sorted(project.services), project.model["volumes"]) == (["admin", "blog"], {})
     assert ingress.traefik_labels(project, "blog") == LABELS
-    assert named_services(question.guard_logins(session, project, {})) == {"blog"}
-    assert "admin" in "".join(session.warnings)
+    guarded = question.guard_logins(outcome, {}, "")
+    assert named_services(guarded.project) == {"blog"}
+    assert "admin" in "".join(guarded.warnings)
     assert compose.converted_problems(app.convert(project).version.to_text()) == []
 
 
-def test_a_proxy_at_its_own_address_keeps_its_ports_beside_a_named_service(load, session):
+def test_a_proxy_at_its_own_address_keeps_its_ports_beside_a_named_service(load):
     text = ONE_FILE.replace("image: blog,", "image: blog, x-ingress: {name: blog, port: 80},")
-    project, _ = question.settle(session, load(f"{text}x-address: 192.168.1.21"), "", {})
+    project = question.settle(load(f"{text}x-address: 192.168.1.21"), "", {}, "").project
     plan = names.plan_name(project, names.NameFacts(keeps_ingress_ports=question.keeps_ports(project)))
     assert len(plan.project.services["traefik"]["ports"]) == 2
     assert named_services(plan.project) == {"blog"}
@@ -456,17 +452,17 @@ def test_the_overrides_of_an_import_mean_the_same_to_compose(load):
         (SERVER.format("", ""), True),
     ],
 )
-def test_a_web_server_for_its_own_app_is_no_proxy(load, session, text, is_proxy):
+def test_a_web_server_for_its_own_app_is_no_proxy(load, text, is_proxy):
     web = {"image": "nginx", "ports": ["80:80"], "volumes": ["./site.conf:/etc/nginx/conf.d/site.conf:ro"]}
     project = load(yaml.safe_dump({"services": {"web": web, "php": {"image": "php"}}}), **{"site.conf": text})
-    assert ("web" not in question.settle(session, project, "ingress", {})[0].services) == is_proxy
+    assert ("web" not in question.settle(project, "ingress", {}, "").project.services) == is_proxy
 
 
-def test_the_ingress_replaces_no_proxy_that_cannot_be_read(load, session):
+def test_the_ingress_replaces_no_proxy_that_cannot_be_read(load):
     web = {"image": "caddy", "ports": ["80:80"], "volumes": ["./Caddyfile:/etc/caddy/Caddyfile:ro"]}
     project = load(yaml.safe_dump({"services": {"web": web, "php": {"image": "php"}}}), Caddyfile="#" * 3_000_000)
     with pytest.raises(BadInput, match="the limit of"):
-        question.settle(session, project, "ingress", {})
+        question.settle(project, "ingress", {}, "")
 
 
 def labelled(**labels):
@@ -477,21 +473,23 @@ def labelled(**labels):
     ("middleware", "defined", "keeps_labels"),
     [("login@file", {}, False), ("own@docker", {}, False), ("own@docker", OWN_LOGIN, True)],
 )
-def test_an_app_with_a_login_in_its_labels_gets_no_automatic_name(session, middleware, defined, keeps_labels):
+def test_an_app_with_a_login_in_its_labels_gets_no_automatic_name(middleware, defined, keeps_labels):
     project = labelled(**{f"{ROUTER}.middlewares": middleware}).project
     assert names.plan_name(project, names.NameFacts()).candidates
     other = AppRecord(0, 0, version=SimpleNamespace(services={}), routes=AppRoutes(defined))
-    guarded = question.guard_logins(session, project, {"other": other})
+    outcome = question.guard_logins(question.Outcome(project), {"other": other}, "")
+    guarded = outcome.project
     assert not names.plan_name(guarded, names.NameFacts()).candidates
     assert bool(ingress.traefik_labels(guarded, "main")) == keeps_labels
     assert guarded.services["main"]["labels"] == project.services["main"]["labels"]
-    assert session.warnings
+    assert outcome.warnings
 
 
 @pytest.mark.parametrize(("network", "keeps_labels"), [("proxy", False), ("another", True)])
-def test_labels_on_the_network_of_the_owners_traefik_are_left_to_it(session, network, keeps_labels):
+def test_labels_on_the_network_of_the_owners_traefik_are_left_to_it(network, keeps_labels):
     version = SimpleNamespace(services={"main": {"image": "traefik:v3@sha256:1"}}, names=lambda _: {network})
-    guarded = question.guard_logins(session, labelled().project, {"front": AppRecord(0, 0, version=version)})
+    records = {"front": AppRecord(0, 0, version=version)}
+    guarded = question.guard_logins(question.Outcome(labelled().project), records, "").project
     assert bool(ingress.traefik_labels(guarded, "main")) == keeps_labels
 
 

@@ -1,7 +1,6 @@
 """What `rpiomega deploy` lists, and what it refuses, of a project from the web. The real Compose reads the files."""
 
 import base64
-import contextlib
 import dataclasses
 import os
 from pathlib import Path
@@ -17,7 +16,7 @@ from omega.apps.records.record_store import AppRecord, AppRoutes, StackRecord
 from omega.plans import gate, permission_summary
 from rpiomega import site as sites
 from rpiomega.apps.cluster import site_facts
-from rpiomega.apps.deploy.consent import PermissionRequest
+from rpiomega.apps.deploy.consent import Grants
 from rpiomega.apps.project import app, compose, ingress, node_ports, permissions, stack
 from rpiomega.errors import BadInput
 from rpiomega.remote.session import Session
@@ -67,10 +66,8 @@ def routed(loaded, site):
     )
 
 
-def request_of(site, previous=None, allowed=()):
-    session = Session(yes=True)
-    session.site = site
-    return PermissionRequest(session, SimulatedCluster(), "shop", previous, set(allowed))
+def grants_of(previous=None, allowed=()):
+    return Grants("shop", SimulatedCluster().site, previous, [], allowed)
 
 
 def root_flags(found):
@@ -410,9 +407,11 @@ def test_a_restore_does_not_share_a_route_again(project, site):
 def test_the_deployment_of_an_app_asks_for_a_public_route_that_leads_elsewhere(project, site):
     def deploy(port, previous, *allowed):
         loaded = project(f"x-ingress: {{name: a, port: {port}, public: true}}")
-        request = request_of(site, previous, allowed)
-        assert request.ask(record_of(loaded, site))
-        return request.admit(routed(loaded, site))
+        grants = grants_of(previous, allowed)
+        assert not grants.review(record_of(loaded, site)).statement
+        record, question = grants.granting(record_of(loaded, site)).admit(routed(loaded, site))
+        assert question.ask(Session(yes=True))
+        return record
 
     first = deploy(80, None, "public:a")
     assert deploy(80, first) == first
@@ -450,11 +449,9 @@ def test_the_candidate_nodes_see_no_password(project):
 )
 def test_a_new_directory_in_a_usual_place_needs_no_question(project, site, path, is_new, asks):
     record = record_of(project(f"volumes: ['{path}:/config']"), site)
-    request = request_of(site)
-    with pytest.raises(BadInput) if asks else contextlib.nullcontext():
-        assert request.ask(record, new_paths=[path] if is_new else [])
-    if not asks:
-        assert request_of(site, previous=request.admit(record)).ask(record)
+    assert bool(grants_of().review(record, new_paths=[path] if is_new else []).statement) == asks
+    deployed, question = grants_of().granting(record).admit(record)
+    assert not question.statement and not grants_of(deployed).review(record).statement
 
 
 def test_a_project_gets_an_address_only_with_a_permission(project, site):

@@ -6,7 +6,6 @@ import sys
 import tarfile
 from dataclasses import replace
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 from simulated_docker import SimulatedNode
@@ -139,13 +138,12 @@ def test_a_shared_path_stays_out_of_the_backups_until_its_label_changes(node, mo
         return modes.opt_out_reason(volume, "hot", users, backup_facts.gather(None, []), BackupSettings("pi1"))
 
     old = runtime.App("blog").installed()
-    cluster = SimpleNamespace(query=lambda *_: {}, say=print, ask=lambda _question, default: default)
     new = type(old)(json.loads(json.dumps(old.compose)))
     assert "shared" in reason_to_skip(old)
-    assert "shared" in reason_to_skip(deploy.with_uses(cluster, "pi1", new, old))
+    assert "shared" in reason_to_skip(deploy.with_known_uses(new, old))
     assert not reason_to_skip(new)  # of an app that this release has deployed first
     new.services["web"]["labels"]["rpiomega.data"] = ""
-    assert deploy.with_uses(cluster, "pi1", new, old).uses.get(films) != "shared"
+    assert deploy.with_known_uses(new, old).uses.get(films) != "shared"
 
 
 def test_kept_data_is_listed_and_no_file_is_lost(node):

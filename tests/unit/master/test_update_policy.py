@@ -11,7 +11,7 @@ from omega.master.unattended import policy
 from omega.master.unattended.policy import Candidate
 from omega.plans.gate import restored_record
 from omega.system.errors import BadInput
-from rpiomega.apps.deploy.run import wants_auto_update
+from rpiomega.apps.deploy.spec import wants_auto_update
 from rpiomega.apps.project import compose
 
 

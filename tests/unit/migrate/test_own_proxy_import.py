@@ -14,7 +14,7 @@ import pytest
 
 from omega.apps.migrate import proxy_probe, survey
 from omega.system import small_files
-from rpiomega.apps.deploy import listing, run
+from rpiomega.apps.deploy import facts, listing
 from rpiomega.apps.project.compose import Project
 from rpiomega.migrate import proxy_check
 from rpiomega.migrate.candidate import Candidate, OldHost
@@ -71,7 +71,7 @@ def candidate(name, image, port, labels=(), network="proxy", mounts=()):
 @pytest.fixture
 def settle(servers, monkeypatch):
     """settle(candidates) returns {project: the keys that its service gets}."""
-    monkeypatch.setattr(run, "taken_names", lambda *_: {})
+    monkeypatch.setattr(facts, "taken_names", lambda *_: {})
 
     def settle(candidates, loose=(), login="", proxy=PAGE, app=PAGE, address=ADDRESS, guarded=(), more=()):
         files = {SITE: SERVER.format(login), "/users": "anna:$apr1$abcdefgh$0123456789abcdefghijk.", **dict(more)}

@@ -32,7 +32,17 @@ from omega.apps.records.record_store import StackRecord
 from omega.apps.run.preflight import NodeReport
 from omega.apps.run.release import Activation
 from omega.apps.run.replicas import AUTO
-from omega.plans.deploy import DeployFacts, describe_changes, plan_deploy, with_proposal, with_removed, with_uses
+from omega.plans.deploy import (
+    DeployFacts,
+    ask_uses,
+    describe_changes,
+    guess_libraries,
+    paths_without_use,
+    plan_deploy,
+    with_known_uses,
+    with_proposal,
+    with_removed,
+)
 from omega.plans.facts import read_running_state, reconcile, resolve_images, with_declared_volumes
 from omega.plans.gate import admit, restored_record
 from omega.plans.remove import RemovalFacts, plan_removal
@@ -158,14 +168,19 @@ def test_a_node_cannot_finish_a_deployment_that_has_failed():
     assert reconcile(cluster, "a", cluster.record).version == version_of(OLD)
 
 
+def with_uses(cluster, version, old):
+    version = with_known_uses(version, old)
+    return ask_uses(cluster, version, paths_without_use(version), guess_libraries(cluster, "a", version))
+
+
 @pytest.mark.parametrize(
     ("answer", "photos", "rows"), [(None, LIBRARY, UNDECIDED), (True, LIBRARY, LIBRARY), (False, OWN, UNDECIDED)]
 )
 def test_the_owner_is_asked_once_whether_a_host_path_is_a_library(answer, photos, rows):
     cluster = SimulatedCluster()
     cluster.answer = answer
-    first = with_uses(cluster, "a", version_of(), None)
-    second = with_uses(cluster, "a", version_of(NEW, [bind(PHOTOS), bind("/mnt/rows")]), first)
+    first = with_uses(cluster, version_of(), None)
+    second = with_uses(cluster, version_of(NEW, [bind(PHOTOS), bind("/mnt/rows")]), first)
     assert second.uses == {PHOTOS: photos, "/mnt/rows": rows}
     assert len(cluster.questions) == 2
 
@@ -175,7 +190,7 @@ def test_a_label_replaces_the_question_and_an_earlier_answer(earlier, label):
     cluster = SimulatedCluster()
     version = version_of()
     version.services["web"]["labels"][LABEL] = f"{label}:{PHOTOS}"
-    assert with_uses(cluster, "a", version, version_of(uses=earlier)).uses == {PHOTOS: label}
+    assert with_uses(cluster, version, version_of(uses=earlier)).uses == {PHOTOS: label}
     assert not cluster.questions
 
 

@@ -9,7 +9,7 @@ import shutil
 import tempfile
 import threading
 from collections import Counter
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from typing import IO, Any
 
 from omega.apps.images.built_registry import CollectImages, EnableRegistry
@@ -39,39 +39,36 @@ def always_pulls(service: dict[str, Any]) -> bool:
 
 
 class Builds:
-    """The builds of one deployment.
+    """Which services of a project are built, and how.
 
     :param pull: pull newer base images
     :param forced: the services to build even if a registry has their `image`
     :ivar optional: {service: its image} of those that, as in Compose, are built only if that image is unavailable
     :ivar problems: of the invalid `build` sections
-    :ivar architecture: of the images, after `run`
     """
 
-    def __init__(self, session: Session, project: Project, pull: bool = False, forced: Collection[str] = ()):
-        self.session = session
+    def __init__(self, project: Project, pull: bool = False, forced: Collection[str] = ()) -> None:
         self.project = project
-        self.architecture = ""
         self.specs: dict[str, context.BuildSpec] = {}
         self.problems: list[str] = []
-        self._tags: dict[str, str] = {}
-        self._host: Node | None = None  # the builder, if it also runs the images
         self._pull = pull
+        self._forced = forced
         self.optional: dict[str, str] = {}
         for name, service in project.services.items():
             if "build" not in service:
                 continue
-            if name in forced or "image" not in service or service.get("pull_policy") in ("build", "never"):
-                self.add(name)
-            else:
+            if name not in forced and "image" in service and service.get("pull_policy") not in ("build", "never"):
                 self.optional[name] = service["image"]
+                continue
+            try:
+                self.specs[name] = context.parse(service["build"], f"service {name}", pull)
+            except BadInput as error:
+                self.problems.append(str(error))
 
-    def add(self, name: str) -> None:
-        """Have `run` build a service, or add to `problems` why it cannot."""
-        try:
-            self.specs[name] = context.parse(self.project.services[name]["build"], f"service {name}", self._pull)
-        except BadInput as error:
-            self.problems.append(str(error))
+    def without(self, unavailable: Collection[str]) -> Builds:
+        """Return the builds that are needed if no registry has these images."""
+        needed = [name for name, image in self.optional.items() if image in unavailable]
+        return Builds(self.project, self._pull, [*self._forced, *needed])
 
     @property
     def unbuilt_images(self) -> dict[str, str]:
@@ -87,38 +84,57 @@ class Builds:
         shared = {name: builders[entry["image"]] for name, entry in services.items() if entry.get("image") in builders}
         return shared | {name: name for name in self.specs}
 
-    def run(self, target: str = "") -> dict[str, str]:
-        """Build and push the images; return {service: image}. A dry run builds nothing, and uses the tag NOT_BUILT.
 
-        :param target: the node that will run them; by default, any node of the most common architecture
-        :raises Refused: ``build_failed``, ``push_failed``, or as `choose_builder`
-        """
-        if not self.specs:
-            return {}
-        if not self.session.dry_run:
-            self._prepare_registry()
-        builder, node, self.architecture = choose_builder(self.session, target)
+class Builder:
+    """The manager that builds the images of one deployment. Creating it raises as `choose_builder`.
+
+    :param target: the node that will run them; by default, any node of the most common architecture
+    :ivar architecture: of the images
+    """
+
+    def __init__(self, session: Session, builds: Builds, target: str = "") -> None:
+        self.session = session
+        self.builds = builds
+        self.architecture = ""
+        self._target = target
+        self._tags: dict[str, str] = {}
+        if builds.specs:
+            self._name, self._node, self.architecture = choose_builder(session, target)
+
+    def describe(self) -> list[str]:
+        """Return the lines of a dry run."""
+        return [f"would build {name} on {self._name}" for name in self.builds.specs]
+
+    def assume(self, deployed: Mapping[str, dict[str, Any]]) -> dict[str, str]:
+        """Return the result of `run` for a dry run: the images of the `deployed` services, or the tag NOT_BUILT."""
         images = {}
-        self._host = node if builder == target else None
-        for name, spec in self.specs.items():
-            self.session.say(f"{'would build' if self.session.dry_run else 'building'} {name} on {builder}")
-            version = NOT_BUILT
-            if not self.session.dry_run:
-                tag, digest = self._build(builder, node, spec, self._repository("push", name))
-                self._tags[context.repository(self.project.name, name).partition("/")[2]] = tag
-                version = f"{tag}@{digest}"
-            images[name] = f"{self._repository('pull', name)}:{version}"
-        return {name: images[built_by] for name, built_by in self.users.items()}
+        for name, built_by in self.builds.users.items():
+            unbuilt = f"{self._repository('pull', built_by)}:{NOT_BUILT}"
+            images[name] = deployed[name]["image"] if name in deployed else unbuilt
+        return images
+
+    def run(self) -> dict[str, str]:
+        """Build and push the images; return {service: image}. Raise Refused: ``build_failed``, ``push_failed``."""
+        if self.builds.specs:
+            self._prepare_registry()
+        images = {}
+        for name, spec in self.builds.specs.items():
+            self.session.say(f"building {name} on {self._name}")
+            tag, digest = self._build(spec, self._repository("push", name))
+            self._tags[context.repository(self.builds.project.name, name).partition("/")[2]] = tag
+            images[name] = f"{self._repository('pull', name)}:{tag}@{digest}"
+        return {name: images[built_by] for name, built_by in self.builds.users.items()}
 
     def collect(self) -> None:
         """Delete the project's old images. Call this after the deployment has become healthy."""
-        if self._host:
+        if not self.builds.specs:
+            return
+        if self._name == self._target:
             # `docker image prune --all` leaves an image in use only one of its names, maybe not the one that runs.
-            remote = self._host.remote
-            names = [self._repository("push", name) for name in self.specs]
+            remote = self._node.remote
+            names = [self._repository("push", name) for name in self.builds.specs]
             remote.run(remote.as_root(shell("docker", "image", "rm", *names)))
-        if self.specs:
-            collect_images(self.session, self.project.name, self._tags)
+        collect_images(self.session, self.builds.project.name, self._tags)
 
     def _prepare_registry(self) -> None:
         session = self.session
@@ -140,9 +156,9 @@ class Builds:
 
     def _repository(self, access: str, service: str) -> str:
         registry = f"{self.session.site.master.address}:{built_images.PORTS[access]}"
-        return f"{registry}/{context.repository(self.project.name, service)}"
+        return f"{registry}/{context.repository(self.builds.project.name, service)}"
 
-    def _build(self, builder: str, node: Node, spec: context.BuildSpec, repository: str) -> tuple[str, str]:
+    def _build(self, spec: context.BuildSpec, repository: str) -> tuple[str, str]:
         """Build and push an image, and return (tag, digest). The tag is the beginning of the image's ID."""
         exported = {name: value for name, value in spec.args.items() if _EXPORTABLE.fullmatch(name)}
         options = [f"--file={spec.dockerfile}", f"--label={built_images.LABEL}=true", *spec.options]
@@ -176,16 +192,16 @@ class Builds:
             if source == "-":
                 context.write_archive(spec, stdin)
             stdin.seek(0)
-            code, output = stream(self.session, node, script, lambda sink: shutil.copyfileobj(stdin, sink))
+            code, output = stream(self.session, self._node, script, lambda sink: shutil.copyfileobj(stdin, sink))
         pushed = _PUSHED.findall(output)
         if not code and pushed:
             return pushed[-1][0], pushed[-1][1]
         cause = process.last_line(output)
         if f"Pushing {repository}:" in output:
             hint = "run `rpiomega apply`, and check the master's free space with `rpiomega doctor`"
-            raise Refused("push_failed", f"{builder} cannot push the image: {cause}", hint, spec.subject)
+            raise Refused("push_failed", f"{self._name} cannot push the image: {cause}", hint, spec.subject)
         hint = "see the output above; the running version is unchanged"
-        raise Refused("build_failed", f"the build failed on {builder}: {cause}", hint, spec.subject)
+        raise Refused("build_failed", f"the build failed on {self._name}: {cause}", hint, spec.subject)
 
 
 def stream(session: Session, node: Node, script: str, write: Callable[[IO[bytes]], object]) -> tuple[int, str]:

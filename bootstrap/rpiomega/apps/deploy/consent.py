@@ -1,72 +1,107 @@
-"""The questions of `rpiomega deploy`."""
+"""The owner's consent to a deployment: the form of its questions, and those about permissions."""
 
 from __future__ import annotations
 
+import enum
 import os
-from collections.abc import Collection
-from dataclasses import dataclass, field, replace
-from typing import TypeVar
+import sys
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass, replace
 
 from omega.apps.model.permissions import Comparison, Footprint, allow_options, compare, describe_missing, is_root
-from omega.apps.records.record_store import AppRecord, DeploymentRecord, StackRecord
+from omega.apps.records.record_store import AppRecord, DeploymentRecord
 from omega.plans import permission_summary
-from omega.plans.cluster import Cluster
-from omega.plans.facts import read_neighbours
+from omega.plans.cluster import SiteFacts
 from rpiomega.apps.project import permissions
 from rpiomega.apps.project.permissions import OF_WORKSTATION
 from rpiomega.errors import BadInput
 from rpiomega.remote.session import Session
 
-Record = TypeVar("Record", AppRecord, StackRecord)
+
+class InScript(enum.Enum):
+    """How a command that nobody attends gets past a confirmation."""
+
+    GOES_ON = enum.auto()
+    NEEDS_YES = enum.auto()
+    NEEDS_YES_AND_WARNS = enum.auto()
+    NEEDS_OPTION = enum.auto()  # that of the hint: a script's --yes cannot cover what a later version wants
 
 
-@dataclass
-class PermissionRequest:
-    """Asks for the permissions that the project `name` lacks. Its methods raise BadInput if nobody can be asked.
+@dataclass(frozen=True)
+class Confirmation:
+    """Some `lines` to print, and then a `statement` for the owner to accept, if there is one.
 
-    :param previous: the record that the project replaces
-    :param allowed: the values of --allow, and then also the owner's answers
+    :param hint: what to do without a terminal
     """
 
-    session: Session
-    cluster: Cluster
-    name: str
-    previous: DeploymentRecord | None
-    allowed: set[str]
-    _neighbours: list[Footprint] = field(default_factory=list, init=False)
+    statement: str = ""
+    hint: str = ""
+    in_script: InScript = InScript.NEEDS_YES
+    lines: Sequence[str] = ()
 
-    def ask(self, draft: DeploymentRecord, new_paths: Collection[str] = ()) -> bool:
-        """Print all permissions of a record that has no images yet, and return whether the owner allows them.
+    def ask(self, session: Session) -> bool:
+        """Return whether the deployment goes on, as a dry run always does. Raise BadInput if nobody can be asked."""
+        session.say(*self.lines)
+        if not self.statement:
+            return True
+        if self.in_script == InScript.GOES_ON and (session.yes or session.dry_run or not sys.stdin.isatty()):
+            session.say(*self.statement.split("\n"))
+            return True
+        if session.yes and self.in_script != InScript.NEEDS_OPTION:
+            if self.in_script == InScript.NEEDS_YES_AND_WARNS:
+                session.warn(f"warning: {self.statement}")
+            return True
+        if session.yes and not session.dry_run:
+            raise BadInput(self.statement, self.hint)
+        return session.confirm(self.statement, self.hint) or session.dry_run
+
+
+@dataclass(frozen=True)
+class Grants:
+    """What the project `name` may do without a question.
+
+    :param previous: the record that the project replaces
+    :param neighbours: the other deployments
+    :param allowed: the values of --allow
+    """
+
+    name: str
+    site: SiteFacts
+    previous: DeploymentRecord | None
+    neighbours: Sequence[Footprint]
+    allowed: Collection[str]
+
+    def review(self, draft: DeploymentRecord, new_paths: Collection[str] = ()) -> Confirmation:
+        """Return all permissions of a record that has no images yet, and the question about the missing ones.
 
         :param new_paths: the directories that this deployment will create on an app's node
         """
-        self._neighbours = read_neighbours(self.cluster, self.name, self.previous, draft)
         comparison = self._compare(draft)
         earlier = self.previous.permissions.keys() - comparison.missing.keys() if self.previous else set()
         known_paths = [key.removeprefix("path:") for key in earlier]  # new at an earlier deployment
         harmless = permissions.of_new_directories(self.name, [*new_paths, *known_paths])
         listed = comparison.wanted | comparison.missing
         listed = {key: effect for key, effect in listed.items() if is_root(effect) or key not in harmless}
-        if listed:
-            self.session.say(f"{self.name} wants more than its own folder and containers:")
-            self.session.say(*self._describe(listed, draft))
-        if not self._allows({key: effect for key, effect in listed.items() if key in comparison.missing}):
-            return False
-        self.allowed.update(comparison.missing)
-        return True
+        if not listed:
+            return Confirmation()
+        lines = [f"{self.name} wants more than its own folder and containers:", *self._describe(listed, draft)]
+        return self._question({key: effect for key, effect in listed.items() if key in comparison.missing}, lines)
 
-    def admit(self, record: Record) -> Record | None:
-        """After `ask`: return the complete record with its permissions; None if the owner refuses one.
+    def granting(self, draft: DeploymentRecord) -> Grants:
+        """Return the grants after the owner has accepted the `review` of a record."""
+        return replace(self, allowed={*self.allowed, *self._compare(draft).missing})
+
+    def admit[Record: DeploymentRecord](self, record: Record) -> tuple[Record, Confirmation]:
+        """Return a complete record with its permissions, and the question about those that its draft lacked.
 
         Only now are an app's routes known, because its images may choose their ports.
         """
         comparison = self._compare(record)
-        self.session.say(*self._describe(comparison.missing, record))
-        return replace(record, permissions=comparison.wanted) if self._allows(comparison.missing) else None
+        question = self._question(comparison.missing, self._describe(comparison.missing, record))
+        return replace(record, permissions=comparison.wanted), question
 
     def _describe(self, effects: dict[str, str], record: DeploymentRecord) -> list[str]:
-        node = record.node if isinstance(record, AppRecord) else ""
-        return permission_summary.lines(effects, self.cluster.site, node)
+        return permission_summary.lines(effects, self.site, record.node if isinstance(record, AppRecord) else "")
 
     def _compare(self, record: DeploymentRecord) -> Comparison:
         previous = self.previous
@@ -75,14 +110,10 @@ class PermissionRequest:
             # A project in the site folder may come from the master. Only its entry can let it read this machine.
             kept = {key: text for key, text in previous.permissions.items() if not key.startswith(OF_WORKSTATION)}
             previous = replace(previous, permissions=kept)
-        return compare(self.name, previous, record, self._neighbours, self.allowed, inherits=is_same_project)
+        return compare(self.name, previous, record, self.neighbours, self.allowed, inherits=is_same_project)
 
-    def _allows(self, missing: dict[str, str]) -> bool:
+    def _question(self, missing: dict[str, str], lines: list[str]) -> Confirmation:
         if not missing:
-            return True
-        session = self.session
-        statement = f"{self.name} {describe_missing(missing)}"
+            return Confirmation(lines=lines)
         hint = f"if you trust the project, add {allow_options(missing)}"
-        if session.yes and not session.dry_run:  # a script's --yes cannot cover what a later version wants
-            raise BadInput(statement, hint)
-        return session.confirm(statement, hint) or session.dry_run
+        return Confirmation(f"{self.name} {describe_missing(missing)}", hint, InScript.NEEDS_OPTION, lines)

@@ -16,7 +16,6 @@ from omega.apps.records.source_store import SourceSummary
 from omega.board.formula import site_tree
 from omega.board.formula.site_tree import ABSENT
 from omega.system import layout
-from rpiomega.apps import records
 from rpiomega.apps.deploy import stored_sources
 from rpiomega.apps.deploy.stored_sources import StoredSources
 from rpiomega.apps.project import sources
@@ -50,17 +49,18 @@ def _of_stored(stored: StoredSources, entry: ListedApp | None) -> dict[str, str]
     return digests
 
 
-def require_seen(session: Session, name: str, own: Mapping[str, str], is_in_site_folder: bool) -> None:
+def require_seen(
+    session: Session, project: Project, own: Mapping[str, str], summary: SourceSummary, record: DeploymentRecord | None
+) -> None:
     """Raise Refused (``unseen_changes``) if these digests would undo a change that this copy of the site has not seen.
 
-    The caller holds the lock of the app or stack.
+    The caller has read the master's `summary` and `record` under the lock of the app or stack.
     """
     if session.overwrite:
         return
-    summary = connect_master(session).query(source_store.read_summary, layout.SECRETS, name)
+    name = project.name
     if not all(map(stored_sources.is_safe, summary.files)):
         raise boundary.invalid(f"the source files of {name} have an invalid path")
-    record = records.read(session, name).get(name)
     has_begun = not summary.digest and REMOVAL not in summary.files  # a first deployment that failed has no record
     if summary.files and (record or has_begun):
         unseen = seen.unseen(session.site_file, own, summary.files, name)
@@ -69,7 +69,7 @@ def require_seen(session: Session, name: str, own: Mapping[str, str], is_in_site
     else:
         # In the site folder, a pull takes the entry away. Any other project stays as it was.
         was_deployed = bool(seen.versions_of(session.site_file, name).keys() - {REMOVAL})
-        if ENTRY in own or (was_deployed and not is_in_site_folder):
+        if ENTRY in own or (was_deployed and not project.site_folder):
             _require_removal_seen(session, name, summary)
         return
     if unseen:
@@ -108,19 +108,18 @@ def _older_than_deployment(session: Session, name: str, record: DeploymentRecord
     return unseen
 
 
-def begin(session: Session, name: str, own: Mapping[str, str]) -> None:
+def begin(session: Session, name: str, own: Mapping[str, str], summary: SourceSummary) -> None:
     """Before a deployment: make these the master's digests. One that fails may still leave its version running.
 
     `deploy` without a file repeats it until `listing.remember` has been called.
     """
     if session.dry_run:
         return
-    master = connect_master(session)
-    earlier = master.query(source_store.read_summary, layout.SECRETS, name).files
+    earlier = summary.files
     either = {path: [own.get(path, ABSENT), earlier.get(path, ABSENT)] for path in {*own, *earlier}}
     if not session.overwrite:  # after an interruption, the master has either
         seen.remember(session.site_file, either, name)
-    master.invoke(source_store.clear_digest, layout.SECRETS, name, dict(own), history.author())
+    connect_master(session).invoke(source_store.clear_digest, layout.SECRETS, name, dict(own), history.author())
     remember(session, name, own)
 
 

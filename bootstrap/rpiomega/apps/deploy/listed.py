@@ -11,7 +11,7 @@ from omega.apps.records.record_store import AppRecord, DeploymentRecord
 from omega.system.errors import Failure
 from rpiomega.apps import records
 from rpiomega.apps.deploy import deployed_files, listing, run, stored_sources
-from rpiomega.apps.deploy.app import DeployRequest
+from rpiomega.apps.deploy.spec import DeployRequest
 from rpiomega.apps.project import compose
 from rpiomega.apps.project.compose import Project
 from rpiomega.errors import BadInput, Refused

@@ -15,7 +15,7 @@ from omega.apps.records.source_store import SourceSummary
 from omega.system import files, layout
 from rpiomega.apps import records
 from rpiomega.apps.deploy import deployed_files, stored_sources
-from rpiomega.apps.deploy.app import DeployRequest
+from rpiomega.apps.deploy.spec import DeployRequest
 from rpiomega.apps.deploy.stored_sources import StoredSources
 from rpiomega.apps.project import compose, sources
 from rpiomega.apps.project.compose import AUTO, OFF, Project
@@ -35,9 +35,9 @@ def site_folder(session: Session) -> Path:
     return session.site_file.parent.resolve()
 
 
-def located(session: Session, project: Project) -> Project:
-    """Return a project with its `site_folder`, if its Compose files and env files are in that of the session."""
-    inside = replace(project, site_folder=site_folder(session))
+def located(folder: Path, project: Project) -> Project:
+    """Return a project with this `site_folder`, if its Compose files and env files are in there."""
+    inside = replace(project, site_folder=folder)
     paths = [inside.site_path(path) for path in (*project.files, *project.env_files)]
     return inside if all(map(stored_sources.is_safe, paths)) else project
 
@@ -66,18 +66,17 @@ def load(session: Session, name: str, entry: ListedApp) -> Project:
     project = compose.load(paths, name, env_files, entry.profiles, environment)
     overrides = [path for path in paths[1:] if path.parent == project.folder and path.name in compose.OVERRIDE_FILES]
     project.inputs.extend(overrides)  # likewise
-    return located(session, project)
+    return located(folder, project)
 
 
-def require_complete(session: Session, project: Project) -> None:
+def require_complete(session: Session, project: Project, summary: SourceSummary) -> None:
     """Raise BadInput if a project in the site folder still uses something of its last deployment that is missing here.
 
     Compose would take a missing .env or variable for empty passwords, and a missing mount for an empty directory.
     """
-    if not located(session, project).site_folder:
+    folder = project.site_folder
+    if not folder:
         return
-    folder = site_folder(session)
-    summary = read_summary(session, project.name)
     alternative = "if it is no longer needed, add --ignore-missing"
     mounted = [project.local_path(source) for source, _ in project.bind_mounts]
     used = [path for path in (*sources.roots_of(project), *mounted) if path]
@@ -109,8 +108,7 @@ def read_summary(session: Session, name: str) -> SourceSummary:
 
 
 def file_digests(session: Session, project: Project) -> dict[str, str]:
-    """Return `deployed_files.digests_of` a project, with its entry if it has one."""
-    project = located(session, project)
+    """Return `deployed_files.digests_of` a `located` project, with its entry if it has one."""
     return deployed_files.digests_of(project, entry_of(session, project))
 
 
@@ -145,7 +143,7 @@ def digest(project: Project, entry: ListedApp) -> str:
 
 
 def remember(session: Session, project: Project) -> None:
-    """After a successful deployment: store the project's source files on the master.
+    """After a successful deployment: store a `located` project's source files on the master.
 
     A project in the site folder also gets its entry in the site file, and its secrets get into .gitignore. A dry run
     changes nothing.
@@ -154,7 +152,6 @@ def remember(session: Session, project: Project) -> None:
     record = None if session.dry_run else records.read(session, name).get(name)
     if not record:
         return
-    project = located(session, project)
     if not project.site_folder:
         _store(session, project, stored_sources.collect(project), SourceSummary())
         return

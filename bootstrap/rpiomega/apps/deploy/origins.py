@@ -1,10 +1,9 @@
-"""Says where the data of each new mount of an app comes from. Asks about the node's files, and missing data."""
+"""Says where the data of each new mount of an app comes from. Changes nothing, and prints nothing."""
 
 from __future__ import annotations
 
 import os
 import re
-import sys
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -15,8 +14,8 @@ from omega.apps.records.record_store import AppRecord
 from omega.apps.run.preflight import NodeReport
 from omega.system.service_data import within
 from rpiomega.apps import locations
+from rpiomega.apps.deploy.consent import Confirmation, InScript
 from rpiomega.apps.locations import ServiceMount
-from rpiomega.remote.session import Session
 
 # What a mount starts with. BLANK: nothing, and no sign that it should have more, as with a directory that is empty.
 CONTENT, BLANK, MISSING = "content", "blank", "missing"
@@ -37,62 +36,49 @@ class Origin:
     local: Path | None = None
 
 
-def confirm(
-    session: Session, record: AppRecord, old: AppVersion | None, sources: Mapping[str, Path | bytes], report: NodeReport
-) -> bool:
-    """Print the origin of each mount that `old` lacks, and return whether to deploy.
+def review(
+    record: AppRecord, old: AppVersion | None, sources: Mapping[str, Path | bytes], report: NodeReport
+) -> list[Confirmation]:
+    """Return the origin of each mount that `old` lacks, and the questions about them.
 
-    At a terminal, it asks before the app gets files that the node already has. A first deployment asks if some mounts
-    have data while others are missing. --yes accepts both.
+    The owner confirms that the app gets files that the node already has, and at a first deployment that some mounts
+    have data while others are missing.
 
     :param sources: as `Conversion.sources`
-    :raises BadInput: nobody can be asked
     """
     version = record.version
     known = {mount.source for mount in locations.data_mounts(old)} if old else set()
     mounts = [mount for mount in locations.data_mounts(version) if mount.source not in known]
     origins = [_Finder(record, sources, report).origin_of(mount) for mount in mounts]
-    if origins:
-        session.say(f"{'new mounts' if old else 'mounts'} of {version.name}:", *_table(origins))
-    if not _accept_node_files(session, record, old, report):
-        return False
+    table = [f"{'new mounts' if old else 'mounts'} of {version.name}:", *_table(origins)] if origins else []
+    node_files = Confirmation("\n".join(_node_files(record, old, report)), in_script=InScript.GOES_ON, lines=table)
     if old:
-        session.say(*_undeployed_changes(version, sources, report))
-        return True
-    return _accept_missing_data(session, version, origins)
+        return [node_files, Confirmation(lines=list(_undeployed_changes(version, sources, report)))]
+    return [node_files, _missing_data(version, origins)]
 
 
-def _accept_node_files(session: Session, record: AppRecord, old: AppVersion | None, report: NodeReport) -> bool:
+def _node_files(record: AppRecord, old: AppVersion | None, report: NodeReport) -> Iterator[str]:
     version = record.version
     uses = version.paths()
     earlier = old.paths() if old else {}
     allowed = {key.partition(":")[2].removesuffix(":ro") for key in record.permissions}
-    statements = []
     for path in sorted((uses.keys() & report.found) - allowed):
         if uses[path] != "read-only" and earlier.get(path, "read-only") == "read-only":
-            statements.append(f"{version.name} can change and delete the files that {record.node} has in {path}")
+            yield f"{version.name} can change and delete the files that {record.node} has in {path}"
         elif path in version.read_only_paths() and path not in earlier:
-            statements.append(f"{version.name} can read the files that {record.node} has in {path}")
-    session.say(*statements)
-    if not statements or session.dry_run or not sys.stdin.isatty():
-        return True
-    return session.confirm()
+            yield f"{version.name} can read the files that {record.node} has in {path}"
 
 
-def _accept_missing_data(session: Session, version: AppVersion, origins: list[Origin]) -> bool:
+def _missing_data(version: AppVersion, origins: list[Origin]) -> Confirmation:
     own = {claim.path for claim in ownership.claims_of(version) if claim.use == ownership.OWN}
     data = [origin for origin in origins if origin.mount.source in own]
     missing = _names([origin for origin in data if origin.start == MISSING])
     filled = _names([origin for origin in data if origin.start == CONTENT and not _is_configuration(origin, version)])
-    if missing:
-        session.say(f"  {IMPORT_HINT}")
-    if not (missing and filled):
-        return True
-    statement = f"{version.name} has data in {filled}, but starts with nothing in {missing}"
-    if session.yes:
-        session.warn(f"warning: {statement}")
-        return True
-    return session.confirm(statement, f"if that is intended, add --yes; {IMPORT_HINT}") or session.dry_run
+    if not missing:
+        return Confirmation()
+    statement = f"{version.name} has data in {filled}, but starts with nothing in {missing}" if filled else ""
+    hint = f"if that is intended, add --yes; {IMPORT_HINT}"
+    return Confirmation(statement, hint, InScript.NEEDS_YES_AND_WARNS, [f"  {IMPORT_HINT}"])
 
 
 class _Finder:

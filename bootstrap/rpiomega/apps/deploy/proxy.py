@@ -7,7 +7,7 @@ import functools
 import os
 import sys
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Any
 
 import click
@@ -32,20 +32,33 @@ def is_answer(text: str) -> bool:
     return text == INGRESS or (text != compose.OFF and compose.is_address(text))
 
 
-def ask(session: Session, proxy: Proxy, takeover: Handover) -> str:
-    """Show what the ingress would do with a proxy's routes, and return the owner's value of --proxy.
+class Undecided(BadInput):
+    """The question about a proxy, which is an error unless the owner is asked. --yes is no answer."""
 
-    :raises BadInput: nobody can be asked. --yes is no answer
-    """
-    cause = f"{proxy} is a reverse proxy, and so is the cluster's ingress"
-    session.say(f"{cause}. You can keep yours, or let the ingress serve:", *describe(takeover))
-    if session.yes or not sys.stdin.isatty():
+    def __init__(self, proxy: Proxy, takeover: Handover) -> None:
         hint = f"add `--proxy ADDRESS` to keep it at an unused address of your network, or `--proxy {INGRESS}`"
-        raise BadInput(cause, f"{hint} to replace it (`rpiomega help proxy`)")
-    answer = ""
-    while not is_answer(answer):
-        answer = click.prompt(f"An unused address at which to keep it, or `{INGRESS}` to replace it").strip()
-    return answer
+        cause = f"{proxy} is a reverse proxy, and so is the cluster's ingress"
+        super().__init__(cause, f"{hint} to replace it (`rpiomega help proxy`)")
+        self._routes = describe(takeover)
+
+    def ask(self, session: Session) -> str:
+        """Show what the ingress would do with the proxy's routes, and return the owner's value of --proxy."""
+        session.say(f"{self.message}. You can keep yours, or let the ingress serve:", *self._routes)
+        if session.yes or not sys.stdin.isatty():
+            raise self
+        answer = ""
+        while not is_answer(answer):
+            answer = click.prompt(f"An unused address at which to keep it, or `{INGRESS}` to replace it").strip()
+        return answer
+
+
+@dataclass(frozen=True)
+class Outcome:
+    """A project as the answer about its proxy leaves it. `routes`: the lines about those that the ingress takes."""
+
+    project: Project
+    warnings: Sequence[str] = ()
+    routes: Sequence[str] = ()
 
 
 def require_readable(proxies: Iterable[Proxy]) -> None:
@@ -61,20 +74,19 @@ def describe(takeover: Handover) -> list[str]:
     rows = [outcome.cells for outcome in takeover.outcomes]
     host_width = max((len(host) for host, _, _ in rows), default=0)
     target_width = max((len(target) for _, target, _ in rows), default=0)
-    lines = [f"  {host:{host_width}}  {target:{target_width}}  {fate}" for host, target, fate in rows]
+    lines = [f"  {host:{host_width}}  {target:{target_width}}  {outcome}" for host, target, outcome in rows]
     return lines or ["  no routes were found"]
 
 
-def settle(
-    session: Session, project: Project, answer: str, taken: Mapping[str, str], is_decided: bool = False
-) -> tuple[Project, str]:
-    """Return a project as the answer about its proxy leaves it, and that answer.
+def settle(project: Project, answer: str, taken: Mapping[str, str], domain: str, is_decided: bool = False) -> Outcome:
+    """Return what the answer about its proxy makes of a project.
 
     :param project: with the address that it will have, which counts as an answer
     :param answer: the value of --proxy, or ""
     :param is_decided: without an answer the proxy stays, because another option says where its ports go
     :param taken: {name without .local: its owner}
-    :raises BadInput: as `ask`; the answer does not fit the project
+    :raises Undecided: the project needs an answer
+    :raises BadInput: the answer does not fit the project
     """
     containers = _containers(project)
     found = recognition.find(containers)
@@ -82,14 +94,12 @@ def settle(
         require_readable(found)
     proxies = [proxy for proxy in found if proxy.competes_with_ingress]
     if not proxies:
-        return project, answer
-    household = Household(containers, taken=taken, domain=session.site.ingress.domain, proxies=found)
+        return Outcome(project)
+    household = Household(containers, taken=taken, domain=domain, proxies=found)
     proxy = proxies[0]
     takeover = handover.take_over(proxy, household)
     if not (answer or project.address or is_decided):
-        answer = ask(session, proxy, takeover)
-    elif answer == INGRESS:
-        session.say(f"the ingress replaces {proxy}:", *describe(takeover))
+        raise Undecided(proxy, takeover)
 
     if answer != INGRESS:
         if routes.NETWORK in proxy.container.networks:
@@ -98,12 +108,13 @@ def settle(
         plan = handover.keep(household)
         if (answer or project.address) and routes.EXTENSION not in proxy.container.service:
             plan.set(proxy.container, routes.EXTENSION, routes.NONE)  # a name would replace its ports
-        return _changed(session, project, plan), answer
+        return Outcome(_changed(project, plan), [*plan.warnings()])
     require_readable([proxy])
     if len(project.services) == 1:
         hint = "`rpiomega import` moves the routes to their apps; or give each an x-ingress (`rpiomega help proxy`)"
         raise BadInput(f"nothing to deploy: {project.name} has only the proxy", hint)
-    return _without(_changed(session, project, takeover), proxy.container.name), answer
+    remaining = _without(_changed(project, takeover), proxy.container.name)
+    return Outcome(remaining, [*takeover.warnings()], [f"the ingress replaces {proxy}:", *describe(takeover)])
 
 
 def keeps_ports(project: Project) -> bool:
@@ -112,8 +123,11 @@ def keeps_ports(project: Project) -> bool:
     return bool(project.address) and any(map(names.ingress_ports, unnamed))
 
 
-def guard_logins(session: Session, project: Project, recorded: Mapping[str, DeploymentRecord]) -> Project:
-    """Return a project in which the ingress neither gets labels for another proxy, nor bypasses a login in labels."""
+def guard_logins(outcome: Outcome, recorded: Mapping[str, DeploymentRecord], domain: str) -> Outcome:
+    """Return an outcome in which the ingress neither gets another proxy's labels, nor bypasses a login in labels."""
+    project = outcome.project
+    notes = list(project.notes)
+    warnings = list(outcome.warnings)
     containers = _containers(project)
     others = [record for name, record in recorded.items() if name != project.name]
     own_labels = [ingress.traefik_labels(project, container.name) for container in containers]
@@ -123,10 +137,10 @@ def guard_logins(session: Session, project: Project, recorded: Mapping[str, Depl
     for container, labels in zip(containers, own_labels, strict=True):
         is_served = bool(labels)
         if labels and container.networks.keys() & traefik_networks:
-            session.say(f"note: the labels of {container} are left to your own Traefik")
+            notes.append(f"the labels of {container} are left to your own Traefik")
             is_served = False
         elif labels and (missing := traefik.missing_in(known, container)):
-            session.warn(f"warning: the ingress ignores the labels of {container}, because it lacks {missing}")
+            warnings.append(f"warning: the ingress ignores the labels of {container}, because it lacks {missing}")
             is_served = False
         if labels and not is_served:
             plan.set(container, ingress.LABELS_KEY, False)
@@ -136,9 +150,9 @@ def guard_logins(session: Session, project: Project, recorded: Mapping[str, Depl
             for sharing in containers:
                 if sharing.network_namespace == container.network_namespace:
                     plan.withhold_name(sharing, "that would bypass the login in its labels")
-        if is_served and names.own_names(project, session.site.ingress.domain):  # it does not miss the name
+        if is_served and names.own_names(project, domain):  # it does not miss the name
             plan.unnamed.pop(container, None)
-    return _changed(session, project, plan)
+    return Outcome(replace(_changed(project, plan), notes=notes), [*warnings, *plan.warnings()], outcome.routes)
 
 
 def _ingress_labels(records: Iterable[DeploymentRecord]) -> list[Mapping[str, str]]:
@@ -176,8 +190,7 @@ def _containers(project: Project) -> list[Container]:
     return containers
 
 
-def _changed(session: Session, project: Project, plan: Handover) -> Project:
-    session.warn(*plan.warnings())
+def _changed(project: Project, plan: Handover) -> Project:
     model = copy.deepcopy(project.model)
     for container, settings in plan.settings.items():
         model["services"][container.name] |= settings

@@ -1,135 +1,87 @@
-"""`rpiomega deploy`: decides between an app and a stack, and deploys a stack."""
+"""`rpiomega deploy` of one project, from its file to its plan: read, gather facts, decide, ask, build, plan.
+
+`rpiomega import` uses the same stages, but shows the decision in its table instead of asking.
+"""
 
 from __future__ import annotations
 
 import contextlib
+import copy
+import functools
 import time
-from collections.abc import Collection, Iterator
-from dataclasses import dataclass, replace
+from collections.abc import Iterator
+from dataclasses import dataclass, field, replace
 
-from omega.apps.images.images import successors
+from omega.apps.images.images import ImageFacts, successors
 from omega.apps.model import image_names
-from omega.apps.records import record_store
-from omega.apps.records.record_store import (
-    ADDRESS_PERMISSION,
-    PUBLIC_PERMISSION,
-    AppRecord,
-    CommonRecord,
-    DeploymentRecord,
-    StackRecord,
-)
+from omega.apps.model.naming import host_name
+from omega.apps.records.in_progress import DeploymentProgress
+from omega.apps.records.record_store import AppRecord, AppRoutes, StackRecord
 from omega.plans.attempt import data_path_questions
 from omega.plans.base import Plan
-from omega.plans.facts import read_stack_images
+from omega.plans.deploy import DeployFacts, ask_read_only, ask_uses, plan_deploy, with_proposal, with_removed
+from omega.plans.facts import manager_logins, read_images, read_stack_images, with_declared_volumes
 from omega.plans.stack import deploy_stack
-from omega.system import routes
+from omega.system.errors import Refused
 from rpiomega.apps import lock, records
 from rpiomega.apps.cluster import SshCluster
-from rpiomega.apps.deploy import app, deployed_files, former_data, listing, pins, proxy
-from rpiomega.apps.deploy.app import DeployRequest
-from rpiomega.apps.deploy.build import Builds, always_pulls
-from rpiomega.apps.deploy.consent import PermissionRequest
-from rpiomega.apps.overview import SwarmOverview
-from rpiomega.apps.project import address, compose, container_tools, ingress, names, permissions, stack, url_variables
+from rpiomega.apps.deploy import deployed_files, former_data, listing, origins, proxy
+from rpiomega.apps.deploy.build import Builder
+from rpiomega.apps.deploy.consent import Confirmation
+from rpiomega.apps.deploy.decision import Decision, decide
+from rpiomega.apps.deploy.facts import gather_cluster_and_sources, gather_node, taken_names
+from rpiomega.apps.deploy.name_search import PortSearch
+from rpiomega.apps.deploy.spec import APP, ClusterFacts, DeployRequest, Spec, choose_kind, resolve
+from rpiomega.apps.deploy.upload import send_files
+from rpiomega.apps.overview import read_swarm_with_new_apps
+from rpiomega.apps.project import compose, ingress
 from rpiomega.apps.project.app import Conversion
-from rpiomega.apps.project.app import convert as convert_app
 from rpiomega.apps.project.compose import Project
-from rpiomega.apps.project.redaction import private_values
-from rpiomega.errors import BadInput, Refused
 from rpiomega.remote.session import Session
-
-APP, STACK = "app", "stack"
 
 
 def deploy(session: Session, project: Project, request: DeployRequest) -> bool:
-    """Deploy a project, and print its changes and URLs. A dry run prints the plan.
+    """Deploy a `listing.located` project, and print its changes and URLs. A dry run prints the plan.
 
     :return: False if the owner declines
     :raises BadInput: the project cannot run as it is, or lacks a permission
     :raises Refused: ``reserved_name``, ``other_kind``; ``not_deployed``: it was refused or rolled back; ``no_answer``:
-        a URL does not work; or as `Builds.run`, `lock.hold` and `deployed_files.require_seen`
+        a URL does not work; or as `Builder`, `lock.hold` and `deployed_files.require_seen`
     """
-    records.require_own(session, project.name)
-    with lock.hold(session, project.name, request.timeout) as deployment_lock:
-        if not request.ignore_missing:
-            listing.require_complete(session, project)
-        digests = listing.file_digests(session, project)
-        deployed_files.require_seen(session, project.name, digests, bool(listing.located(session, project).site_folder))
-        deployment = prepare(session, project, request, deployment_lock)
-        if deployment:
-            deployed_files.begin(session, project.name, digests)
-            with _about(project):
-                deployment.run()
-            listing.remember(session, project)
-    return deployment is not None
-
-
-def prepare(
-    session: Session, project: Project, request: DeployRequest, deployment_lock: lock.DeploymentLock
-) -> app.AppDeployment | StackDeployment | None:
-    """Do all of `deploy` that changes no app: check, ask, build and pull. Return None if the owner declines."""
     name = project.name
-    recorded = records.read(session)
-    previous = recorded.get(name)
-    project = listing.located(session, project)
-    request = listing.with_answers(session, project, request, previous)
-    recorded_apps = record_store.only_apps(recorded)
-    previous_app = recorded_apps.get(name)
-    cluster = SshCluster(session)
-    swarm = cluster.swarm
-    project = url_variables.resolve(project, session.site, _ingress_option(request, previous))
-    project = replace(project, notes=[*project.notes, *container_tools.notes(project)])
-    kind = _choose_kind(session, project, swarm, previous, request.kind)
-    record = _new_record(project, request, previous)
-    if not _may_replace(session, swarm, name, record.source, previous):
-        return None
+    records.require_own(session, name)
+    with lock.hold(session, name, request.timeout) as held:
+        started = time.monotonic()
+        cluster = SshCluster(session)
+        facts, summary = gather_cluster_and_sources(cluster, name)
+        if not request.ignore_missing:
+            listing.require_complete(session, project, summary)
+        digests = listing.file_digests(session, project)
+        deployed_files.require_seen(session, project, digests, summary, facts.previous)
 
-    project = replace(project, replicate=request.replicate or project.replicate)
-    project = replace(project, address=address.choose(request.address, project.address, previous_app))
-    if kind == APP:
-        project, request = _settle_proxy(session, swarm, project, request, recorded)
-    name_plan = _plan_name(swarm, project, kind, request, previous)
-    project = name_plan.project
+        request = listing.with_answers(session, project, request, facts.previous)
+        spec = _read_spec(session, project, request, facts)
+        with _about(project):
+            node = gather_node(cluster, spec, facts)
+            decision = _ask(cluster, decide(spec, facts, node))
+            if not decision:
+                return False
+            built = build(cluster, decision, held)
+            if not _ask_after_build(session, built):
+                return False
 
-    compose.refuse(project, permissions.problems(project))  # before anything reads the files
-    builds = Builds(session, project, request.pull, _forced_builds(project, request, previous))
-    converted = stack.convert(project) if kind == STACK else convert_app(project, recorded_apps)
-    problems = [*ingress.problems(project, taken_names(swarm, name)), *builds.problems, *converted.problems]
-    if project.address:
-        problems += address.problems(session.site, name, project.address, recorded_apps)
-    if project.address in session.site.network.dns:
-        session.warn(f"warning: {project.address} is in network.dns, so the nodes cannot pull images without {name}")
-
-    deployed = [*swarm.apps, *swarm.stacks, *recorded]
-    wanted = permissions.wanted(project, converted.compose, session.site, kind == STACK, deployed)
-    allowed = set(request.allow)
-    if request.address and project.address:
-        allowed.add(ADDRESS_PERMISSION + project.address)
-    consent = PermissionRequest(session, cluster, name, previous, allowed)
-    if not session.site.ingress.domain and any(permission.startswith(PUBLIC_PERMISSION) for permission in wanted):
-        session.warn("warning: without ingress.domain, guests cannot resolve a public route (`rpiomega help public`)")
-
-    record = replace(record, web_port=name_plan.port, pages=name_plan.pages, permissions=wanted)
-    if not name_plan.candidates:  # otherwise the option may still turn out to be wrong
-        record = replace(record, ingress_option=_ingress_option(request, previous))
-    auto_update = wants_auto_update(request.update, project.update, previous_app)
-    with _about(project):
-        if isinstance(converted, Conversion):
-            app_record = AppRecord(**vars(record), auto_update=auto_update, update_key=project.update)
-            app_record = replace(app_record, replaces_proxy=request.proxy == proxy.INGRESS)
-            deployment = app.AppDeployment(cluster, project, converted, builds, recorded_apps, deployment_lock)
-            is_accepted = deployment.prepare(app_record, request, problems, consent, name_plan)
-            return deployment if is_accepted else None
-
-        _check_stack(project, request, auto_update, problems)
-        draft = StackRecord(**vars(record), compose=converted.compose, with_registry_auth=request.with_registry_auth)
-        admitted = consent.admit(draft) if consent.ask(draft) else None
-        if not admitted:
-            return None
-        is_new = not previous and name not in swarm.stacks
-        if request.new_data_path:
-            previous = None
-        return StackDeployment(cluster, project, converted, builds, admitted, previous, is_new, request.allow)
+            if isinstance(built.record, AppRecord):
+                plan_facts = gather_plan_facts(cluster, built, started)
+                former_data.confirm(cluster, plan_facts, request.allow)
+                if not plan_facts.is_up_to_date or summary.files != digests:  # otherwise a failure changes nothing
+                    deployed_files.begin(session, name, digests, summary)
+                _run_app(cluster, built, plan_facts)
+            else:
+                _confirm_stack_data(cluster, decision, built.record)
+                deployed_files.begin(session, name, digests, summary)
+                _run_stack(cluster, built, built.record)
+        listing.remember(session, project)
+    return True
 
 
 @contextlib.contextmanager
@@ -142,224 +94,192 @@ def _about(project: Project) -> Iterator[None]:
         raise
 
 
-def _new_record(project: Project, request: DeployRequest, previous: DeploymentRecord | None) -> CommonRecord:
-    """Return a record with the options of a deployment, and the images to keep."""
-    images = previous.images if previous and not request.pull else {}
-    return CommonRecord(
-        created=time.time(),
-        timeout=request.timeout,
-        private_values=private_values(project),
-        ingress_option=previous.ingress_option if previous else "",
-        source=project.origin,
-        images=request.original.pins if request.original and not previous else images,
+# -- read --------------------------------------------------------------------------------------------------
+
+
+def _read_spec(session: Session, project: Project, request: DeployRequest, facts: ClusterFacts) -> Spec:
+    """Return the spec. The question about a reverse proxy comes first: its answer changes what the nodes check."""
+    kind, reason = choose_kind(project, request, facts)
+    description = "an app, which Compose runs on one node" if kind == APP else "a Swarm stack"
+    session.say(f"{project.name} is {description} ({reason})")
+    try:
+        spec = resolve(project, kind, request, facts)
+    except proxy.Undecided as question:
+        return resolve(project, kind, replace(request, proxy=question.ask(session)), facts)
+    session.say(*spec.proxy.routes)
+    return spec
+
+
+# -- ask ---------------------------------------------------------------------------------------------------
+
+
+def _ask(cluster: SshCluster, decision: Decision) -> Decision | None:
+    """Show a decision, and return it with the owner's answers; None if the owner declines."""
+    session = cluster.session
+    session.warn(*decision.warnings)
+    session.say(*(f"note: {note}" for note in decision.notes))
+    if not all(confirmation.ask(session) for confirmation in decision.confirmations):
+        return None
+    if not session.dry_run:
+        compose.refuse(decision.spec.project, decision.refusals)
+    session.warn(*(f"without --dry-run this is refused: {refusal}" for refusal in decision.refusals))
+
+    record = decision.record
+    if not isinstance(record, AppRecord):
+        return decision
+    version = ask_uses(cluster, record.version, decision.host_paths, decision.node.guesses)
+    version = ask_read_only(cluster, version, decision.read_only_paths)
+    return replace(decision, record=replace(record, version=version))
+
+
+def _ask_after_build(session: Session, built: Built) -> bool:
+    """Ask what depends on an app's images, which may choose the ports of its routes, and declare volumes."""
+    node = built.decision.node
+    converted = built.decision.spec.converted
+    if session.dry_run:
+        session.say(*built.builder.describe())
+    confirmations = [built.permissions]
+    if isinstance(built.record, AppRecord) and isinstance(converted, Conversion):
+        confirmations += origins.review(built.record, node.old, converted.sources, node.report)
+    return all(confirmation.ask(session) for confirmation in confirmations)
+
+
+# -- build -------------------------------------------------------------------------------------------------
+
+
+@dataclass(frozen=True)
+class Built:
+    """A decision whose images exist; in a dry run, whose images are assumed.
+
+    :param record: complete, once the owner has given the `permissions`
+    :param images: of an app's new version, and those that they replace
+    """
+
+    decision: Decision
+    builder: Builder
+    record: AppRecord | StackRecord
+    permissions: Confirmation
+    images: dict[str, ImageFacts] = field(default_factory=dict)
+
+
+def build(cluster: SshCluster, decision: Decision, held: lock.DeploymentLock) -> Built:
+    """Build the images, and pull those of an app. Unless `cluster.dry_run`, this runs the project's code."""
+    draft = decision.record
+    builds = decision.node.builds
+    images = {name: draft.images.get(tag, tag) for name, tag in builds.unbuilt_images.items()}
+    if isinstance(draft, StackRecord):
+        builder = Builder(cluster.session, builds)
+        built = builder.assume({}) if cluster.dry_run else builder.run()
+        return Built(decision, builder, *decision.grants.admit(_stack_with_images(draft, images, built, builder)))
+
+    old = decision.node.old
+    phase = "building its images" if builds.users else "pulling its images"
+    progress = DeploymentProgress(draft.node, list(draft.services), phase, draft.created)
+    held.publish(progress)
+    builder = Builder(cluster.session, builds, draft.node)
+    built = builder.assume(old.services if old else {}) if cluster.dry_run else builder.run()
+    logins = decision.node.logins | manager_logins(cluster, set(map(image_names.login_key, built.values())))
+    report = decision.node.report
+    version = replace(draft.version, disks=report.disks, shares=report.shares, logins=logins)
+    version = version.with_images(images | built, {})
+    known = read_images(cluster, draft.node, version, old)
+    held.publish(replace(progress, phase="starting"))
+
+    version = with_declared_volumes(version, known, old).rejecting(old.rejected if old else ())
+    record = _with_routes(known, replace(draft, version=version), decision.spec.project)
+    return Built(decision, builder, *decision.grants.admit(record), known)
+
+
+def _stack_with_images(
+    record: StackRecord, pulled: dict[str, str], built: dict[str, str], builder: Builder
+) -> StackRecord:
+    document = copy.deepcopy(record.compose)
+    for name, service in document["services"].items():
+        service["image"] = built.get(name) or pulled[name]
+        if name in built:  # Docker's own platform filter is empty for 32-bit ARM
+            placement = service["deploy"].setdefault("placement", {})
+            placement.setdefault("constraints", []).append(f"node.platform.arch == {builder.architecture}")
+    return replace(record, compose=document, with_registry_auth=record.with_registry_auth or bool(built))
+
+
+def _with_routes(known: dict[str, ImageFacts], record: AppRecord, project: Project) -> AppRecord:
+    """Return a record with the routes of a project. Raise BadInput if one has no port."""
+    services = record.services
+    exposed = {name: known[service["image"]].ports for name, service in services.items() if service["image"] in known}
+    routes = ingress.Routes(project, exposed)
+    if exposed.keys() == services.keys():  # an image that was not pulled may expose the missing port
+        compose.refuse(project, routes.problems)
+    version = replace(record.version, forwards=routes.forwards)
+    return replace(record, version=version, routes=AppRoutes(routes.labels, routes.extension))
+
+
+# -- plan --------------------------------------------------------------------------------------------------
+
+
+def gather_plan_facts(cluster: SshCluster, built: Built, started: float | None = None) -> DeployFacts:
+    """Return the facts for `plan_deploy` of an app. `started`: as in `DeployFacts`."""
+    session = cluster.session
+    spec = built.decision.spec
+    node = built.decision.node
+    assert isinstance(built.record, AppRecord) and isinstance(spec.converted, Conversion)
+    search = None
+    if spec.name_plan.needs_search:
+        read_taken = functools.partial(_read_taken_names, session, spec.project.name)
+        search = PortSearch(spec.name_plan, functools.partial(_with_routes, built.images), session.yes, read_taken)
+    facts = DeployFacts(
+        cluster.site,
+        cluster.placement,
+        built.record,
+        node.previous if isinstance(node.previous, AppRecord) else None,
+        node.report,
+        sources=spec.converted.sources,
+        started=started,
+        upload=functools.partial(send_files, session),
+        name_search=search,
+        images=built.images,
+        new_data_path=spec.request.new_data_path,
+        retry=spec.request.retry,
+        with_backup=not spec.request.no_backup,
     )
+    return with_removed(cluster, with_proposal(cluster, facts))
 
 
-def wants_auto_update(option: str, key: str, previous: AppRecord | None) -> bool:
-    """Return the owner's latest choice: the `option` --update, or else an edit of the `key` x-update."""
-    if option:
-        return option == compose.AUTO
-    if previous and previous.update_key == key:
-        return previous.auto_update
-    return key == compose.AUTO
+def _read_taken_names(session: Session, app: str) -> set[str]:
+    """Return the names that others have now, and those of the other apps, even the ones about to be deployed."""
+    swarm = read_swarm_with_new_apps(session)
+    return {*taken_names(swarm, app), *map(host_name, {*swarm.apps, *swarm.stacks} - {app})}
 
 
-def _forced_builds(project: Project, request: DeployRequest, previous: DeploymentRecord | None) -> list[str]:
-    """Return the services that prefer their `build` to their `image`. As in Compose, only a pull replaces a build."""
-    if request.build:
-        return list(project.services)
-    if request.pull or not previous:
-        return []
-    built = [name for name, service in previous.services.items() if image_names.is_built(service["image"])]
-    return [name for name, service in project.services.items() if name in built and not always_pulls(service)]
+def _run_app(cluster: SshCluster, built: Built, facts: DeployFacts) -> None:
+    record = facts.record
+    if not facts.previous:
+        former_data.remember(cluster, record.version.name, record)
+    if cluster.execute(plan_deploy(facts)):
+        built.builder.collect()
+
+    if record.auto_update:
+        updates = cluster.session.site.updates
+        cluster.say(f"unattended updates: at {updates.window}, {updates.min_age} days after an image appears")
+        if all(image == pin for image, pin in record.images.items()):
+            cluster.say("note: none of its images has a tag in a registry, so there is nothing to update")
+    elif facts.previous and facts.previous.auto_update:
+        cluster.say("unattended updates: off")
 
 
-def _may_replace(
-    session: Session, swarm: SwarmOverview, name: str, source: str, previous: DeploymentRecord | None
-) -> bool:
-    """Ask before a project replaces another one of the same name."""
-    if previous and previous.source != source:
-        origin = f"from {previous.source}"
-    elif not previous and name in swarm.stacks:
-        origin = "without `rpiomega deploy`"
-    else:
-        return True
-    cause = f"{source} would replace {name}, which was deployed {origin}"
-    hint = "choose another name with --name, or replace it with --yes"
-    return session.yes or session.confirm(cause, hint) or session.dry_run
+def _confirm_stack_data(cluster: SshCluster, decision: Decision, record: StackRecord) -> None:
+    """Raise Refused if a stack would miss its data, or get that of another project, unless the owner agrees."""
+    facts = decision.facts
+    request = decision.spec.request
+    if facts.previous and not request.new_data_path:
+        known = read_stack_images(cluster, successors(facts.previous.services, record.services))
+        cluster.execute(Plan([*data_path_questions(facts.previous, record, known)], needs_confirmation=False))
+    if not facts.previous and not facts.has_stack:
+        former_data.confirm_stack(cluster, facts.name, record, request.allow)
 
 
-def taken_names(swarm: SwarmOverview, *own: str) -> dict[str, str]:
-    """Return {host name without .local: its owner} of all names but those of the `own` deployments."""
-    site = swarm.site
-    taken = {}
-    for owner, service in swarm.services.items():
-        if service.state.stack not in own:
-            for host in service.state.hosts:
-                taken[host.removesuffix(".local")] = owner
-    taken |= dict.fromkeys(site.nodes, "a node")
-    taken |= dict.fromkeys([site.cluster, f"{site.cluster}.{site.ingress.domain}"], "the cluster's dashboard")
-    return taken
-
-
-def _choose_kind(
-    session: Session, project: Project, swarm: SwarmOverview, previous: DeploymentRecord | None, chosen: str
-) -> str:
-    name = project.name
-    features = compose.swarm_features(project, {*swarm.overlays} - {routes.NETWORK})
-    current = _current_kind(name, swarm, previous)
-    if current == APP and chosen == STACK:
-        hint = f"use another name, or first run `rpiomega rm {name} --volumes`"
-        raise Refused("other_kind", f"{name} is an app, with its data", hint)
-    if current == STACK and chosen == APP:
-        hint = f"use another name, or first run `rpiomega rm {name}`"
-        raise Refused("other_kind", f"{name} is a stack, with its data", hint)
-
-    if chosen:
-        kind, reason = chosen, "--kind"
-    elif current:
-        kind, reason = current, "as before"
-    elif features:
-        kind, reason = STACK, features[0]
-    else:
-        kind, reason = APP, "nothing in it needs Swarm"
-    session.say(f"{name} is {'an app, which Compose runs on one node' if kind == APP else 'a Swarm stack'} ({reason})")
-    if kind == APP and features:
-        project.notes.append(f"{features[0]}, but an app runs on one node")
-    return kind
-
-
-def _current_kind(name: str, swarm: SwarmOverview, previous: DeploymentRecord | None) -> str:
-    if swarm.placement.holder(name) or isinstance(previous, AppRecord):
-        return APP
-    if previous or name in swarm.stacks:
-        return STACK
-    return ""
-
-
-def _settle_proxy(
-    session: Session,
-    swarm: SwarmOverview,
-    project: Project,
-    request: DeployRequest,
-    recorded: dict[str, DeploymentRecord],
-) -> tuple[Project, DeployRequest]:
-    """Return an app's project and request after the question about its own proxy, if it has one."""
-    site = session.site
-    previous = record_store.only_apps(recorded).get(project.name)
-    answer = request.proxy
-    if not answer and previous and previous.replaces_proxy:
-        answer = proxy.INGRESS
-    if site.ingress.address:
-        is_on_worker = request.node in site.nodes and "manager" not in site.nodes[request.node].roles
-        is_decided = is_on_worker or bool(request.ingress or previous)
-        project, answer = proxy.settle(session, project, answer, taken_names(swarm, project.name), is_decided)
-        project = proxy.guard_logins(session, project, recorded)
-    elif answer == proxy.INGRESS:
-        raise BadInput("--proxy ingress needs an ingress", "set ingress.address in the site file, and apply")
-    if answer not in ("", proxy.INGRESS):
-        request = replace(request, address=answer)
-        project = replace(project, address=answer)
-    return project, replace(request, proxy=answer)
-
-
-def _plan_name(
-    swarm: SwarmOverview, project: Project, kind: str, request: DeployRequest, previous: DeploymentRecord | None
-) -> names.NamePlan:
-    site = swarm.site
-    option = names.NameOption.parse(_ingress_option(request, previous))
-    if not site.ingress.address:
-        if request.ingress not in ("", names.NONE):
-            raise BadInput("--ingress needs an ingress", "set ingress.address in the site file, and apply")
-        return names.NamePlan(project)
-
-    if kind == STACK:
-        keeps_ports = "node.role" in project.text
-    else:
-        is_on_worker = request.node in site.nodes and "manager" not in site.nodes[request.node].roles
-        had_ports = previous is not None and any(map(names.ingress_ports, previous.services.values()))
-        keeps_ports = is_on_worker or had_ports or bool(request.original)  # its clients know those ports
-    facts = names.NameFacts(
-        option,
-        remembered=previous.web_port if previous else None,
-        pages=previous.pages if previous else {},
-        taken=taken_names(swarm, project.name),
-        domain=site.ingress.domain,
-        is_stack=kind == STACK,
-        keeps_ingress_ports=proxy.keeps_ports(project) or (keeps_ports and option.name in ("", names.NONE)),
-        is_restricted=names.restriction_of(site),
-    )
-    return names.plan_name(project, facts)
-
-
-def _ingress_option(request: DeployRequest, previous: DeploymentRecord | None) -> str:
-    return request.ingress or (previous.ingress_option if previous else "")
-
-
-def _check_stack(project: Project, request: DeployRequest, auto_update: bool, problems: list[str]) -> None:
-    if request.node:
-        raise BadInput("--node is for apps", "give the stack's services a placement constraint")
-    if project.replicate not in ("", compose.OFF):
-        raise BadInput("only an app can be replicated, not a stack", "see `rpiomega help replication`")
-    if project.address:
-        raise BadInput("only an app can have an address, not a stack", "see `rpiomega help address`")
-    if auto_update:
-        cause = "only an app can be updated unattended: a failed update of a stack would not get its data back"
-        raise BadInput(cause, "add --update off, and use `rpiomega update`")
-    compose.refuse(project, problems)
-
-
-@dataclass
-class StackDeployment:
-    """One `rpiomega deploy` of a stack. It asks first if a new image would not find the data of `previous`."""
-
-    cluster: SshCluster
-    project: Project
-    converted: stack.Stack
-    builds: Builds
-    record: StackRecord
-    previous: DeploymentRecord | None
-    is_new: bool
-    allow: Collection[str]
-
-    def run(self) -> None:
-        """Deploy the stack, and print the result."""
-        cluster = self.cluster
-        for note in stack.notes(self.project, self.converted):
-            cluster.say(f"note: {note}")
-        record = self._with_images()
-        if self.previous:
-            known = read_stack_images(cluster, successors(self.previous.services, record.services))
-            cluster.execute(Plan([*data_path_questions(self.previous, record, known)], needs_confirmation=False))
-        if self.is_new:
-            former_data.confirm_stack(cluster, self.project.name, record, self.allow)
-        former_data.remember(cluster, self.project.name, record)
-        deploy_stack(cluster, self.project.name, record)
-        if not cluster.dry_run:
-            self.builds.collect()
-
-    def _with_images(self) -> StackRecord:
-        """Resolve and build the images, and return the record with them."""
-        builds = self.builds
-        converted = self.converted
-        images = builds.unbuilt_images
-        # Swarm chooses nodes that can run an image, so the architecture only decides about a build.
-        any_platform = set(images.values()) - set(builds.optional.values())
-        resolved = pins.choose(self.cluster, self.cluster.manager, builds, self.record.images, {}, any_platform)
-        compose.refuse(self.project, builds.problems)
-        for error in resolved.errors.values():
-            self.cluster.warn(f"warning: {error}")  # no refusal: a node may have its own copy
-        built = builds.run()
-        for name, service in converted.compose["services"].items():
-            service["image"] = built.get(name) or resolved.pins.get(images[name], images[name])
-            if name in built:  # Docker's own platform filter is empty for 32-bit ARM
-                placement = service["deploy"].setdefault("placement", {})
-                placement.setdefault("constraints", []).append(f"node.platform.arch == {builds.architecture}")
-        return replace(
-            self.record,
-            compose=converted.compose,
-            files=converted.files,
-            images=resolved.pins,
-            private_values=converted.private_values,
-            with_registry_auth=self.record.with_registry_auth or bool(built),
-        )
+def _run_stack(cluster: SshCluster, built: Built, record: StackRecord) -> None:
+    name = built.decision.facts.name
+    former_data.remember(cluster, name, record)
+    deploy_stack(cluster, name, record)
+    if not cluster.dry_run:
+        built.builder.collect()

@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Mapping
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO
 
 from omega.apps.model import naming
 from omega.apps.model.version import ONCE
 from omega.apps.run.preflight import NodeReport
+from omega.plans.cluster import Cluster
 from omega.system import process, units
 from rpiomega.apps.deploy.build import stream
+from rpiomega.apps.deploy.consent import Confirmation
 from rpiomega.apps.project import local_root
 from rpiomega.apps.project.app import LARGE_UPLOAD, Conversion, needs_root, summarize_as_root, write_archive
 from rpiomega.errors import BadInput, NodeError
@@ -23,44 +26,53 @@ MAX_SHARE = 0.9  # of the free space; the images and the app need some too
 _ALTERNATIVE = "put the files on a disk or share of the node, and mount that path, such as /mnt/photos"
 
 
+@dataclass(frozen=True)
 class PendingUpload:
-    """The files and directories of a project that a node lacks, according to its report."""
+    """The `sizes` of the project's files and directories that a node lacks, and its `free` space, in bytes."""
 
-    def __init__(self, converted: Conversion, report: NodeReport) -> None:
-        self._free = report.free
-        self._sizes: dict[Path, int] = {}
+    sizes: dict[Path, int] = field(default_factory=dict)
+    free: int = 0
+
+    @classmethod
+    def of(cls, converted: Conversion, report: NodeReport) -> PendingUpload:
+        """Return the upload that a node's report asks for."""
+        sizes = {}
         for path, source in converted.sources.items():
             if isinstance(source, Path) and path in report.files_to_send:
-                self._sizes[source] = converted.sizes.get(path, 0)
+                sizes[source] = converted.sizes.get(path, 0)
+        return cls(sizes, report.free)
 
     @property
     def size(self) -> int:
         """The bytes to send."""
-        return sum(self._sizes.values())
+        return sum(self.sizes.values())
+
+    def measured(self, cluster: Cluster) -> PendingUpload:
+        """Return the upload with the sizes that only root can read. Raise BadInput if a file cannot be read."""
+        sizes = dict(self.sizes)
+        for source in filter(needs_root, self.sizes):
+            cluster.say(f"{source} has files of another user, so sudo reads it")
+            if not cluster.dry_run:
+                sizes[source] = summarize_as_root(source, ONCE).size
+        return PendingUpload(sizes, self.free)
 
     def problems(self) -> list[str]:
         """Return a message with a hint if the files do not fit, as for `NodeReport.problems`."""
-        if not self.size or self.size <= self._free * MAX_SHARE:
+        if not self.size or self.size <= self.free * MAX_SHARE:
             return []
-        cause = f"{self._describe()} would fill its disk, which has {units.size(self._free)} free"
+        cause = f"{self._describe()} would fill its disk, which has {units.size(self.free)} free"
         return [f"{cause}; {_ALTERNATIVE}; or set the node's `app_data` to a larger disk"]
 
-    def confirm(self, session: Session, node: str) -> bool:
-        """Return whether to send the files. Raise BadInput if one cannot be read, or nobody can be asked."""
-        for source in filter(needs_root, self._sizes):
-            session.say(f"{source} has files of another user, so sudo reads it")
-            if not session.dry_run:
-                self._sizes[source] = summarize_as_root(source, ONCE).size
-        for problem in self.problems():
-            raise BadInput(problem, subject=node)
-        if self.size <= LARGE_UPLOAD or session.yes:
-            return True
-        statement = f"{self._describe()} would be copied to {node}, which has {units.size(self._free)} free"
-        return session.confirm(statement, f"add --yes; or {_ALTERNATIVE}") or session.dry_run
+    def confirmation(self, node: str) -> Confirmation:
+        """Return the question about a large upload that fits."""
+        if self.size <= LARGE_UPLOAD or self.problems():
+            return Confirmation()
+        statement = f"{self._describe()} would be copied to {node}, which has {units.size(self.free)} free"
+        return Confirmation(statement, f"add --yes; or {_ALTERNATIVE}")
 
     def _describe(self) -> str:
-        largest = max(self._sizes, key=lambda source: self._sizes[source])
-        others = " and smaller paths" if len(self._sizes) > 1 else ""
+        largest = max(self.sizes, key=lambda source: self.sizes[source])
+        others = " and smaller paths" if len(self.sizes) > 1 else ""
         return f"{largest}{others} ({units.size(self.size)})"
 
 

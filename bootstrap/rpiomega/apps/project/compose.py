@@ -13,6 +13,7 @@ import shutil
 import sys
 import tempfile
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, ClassVar
@@ -284,13 +285,18 @@ def _run_config(command: list[str], environment: Mapping[str, str], source: str)
                 command, TIMEOUT, env={**_restricted(environment, names), **URL_PLACEHOLDERS, "HOME": alias}
             )
 
-        result = config(private)
+        with ThreadPoolExecutor(1) as background:  # most projects use no private variable, which this run shows
+            without_private = background.submit(config, [])
+            result = config(private) if private else without_private.result()
         messages = result.stderr.replace(alias, home).splitlines()
         if result.returncode:
             raise _rejection(result, messages, source)
-        # A search of the text would miss included files and YAML's escapes. Compose does not sort all lists.
-        expected = sorted(result.stdout.splitlines())
-        used = inputs.needed(private, lambda names: sorted(config(names).stdout.splitlines()) == expected)
+
+        def suffices(names: list[str]) -> bool:
+            other = config(names) if names else without_private.result()
+            return sorted(other.stdout.splitlines()) == sorted(result.stdout.splitlines())  # not all lists are sorted
+
+        used = inputs.needed(private, suffices)  # a search of the text would miss included files and YAML's escapes
     text = re.sub(rf"""\b((?:source|file|device): ["']?){re.escape(alias)}""", r"\1~/.", result.stdout)
     document = yaml.load(text.replace(alias, home).replace("$$", "$"), _OutputLoader)
     return _ConfigOutput(document, _warnings(messages), used)
@@ -480,9 +486,9 @@ def without_extensions(mapping: dict[str, Any]) -> dict[str, Any]:
 @functools.cache
 def _program() -> list[str]:
     """Return the command of Compose 2 or later. `make demo` puts one beside this Python."""
-    standalone = shutil.which("docker-compose", path=os.path.dirname(sys.executable))
-    candidates = [[standalone]] if standalone else [["docker", "compose"], ["docker-compose"]]
-    for command in candidates:
+    if standalone := shutil.which("docker-compose", path=os.path.dirname(sys.executable)):
+        return [standalone]
+    for command in (["docker", "compose"], ["docker-compose"]):
         version = process.run([*command, "version", "--short"], TIMEOUT)
         if not version.returncode and not version.stdout.startswith("1."):
             return command

@@ -30,8 +30,6 @@ def problems(project: Project, taken: Mapping[str, str]) -> Iterator[str]:
         for host in sorted(routes.claimed_hosts(traefik_labels(project, name))):
             if owner := taken.get(host.removesuffix(".local")):
                 yield f"service {name}: the name {host} belongs to {owner}; choose another"
-        if routes.EXTENSION not in service and (typos := difflib.get_close_matches(routes.EXTENSION, service, 1, 0.8)):
-            project.notes.append(f"service {name}: {typos[0]} is ignored; did you mean {routes.EXTENSION}?")
         for entry in routes.entries(service.get(routes.EXTENSION, [])):
             if problem := routes.problem(entry):
                 yield f"service {name}: {routes.EXTENSION} {problem}; {routes.HINT}"
@@ -39,6 +37,13 @@ def problems(project: Project, taken: Mapping[str, str]) -> Iterator[str]:
                 yield f"service {name}: the name {entry['name']} belongs to {owners[entry['name']]}; choose another"
             else:
                 owners[entry["name"]] = f"service {name}"
+
+
+def notes(project: Project) -> Iterator[str]:
+    """Yield a note for each key that may be a misspelled `x-ingress`."""
+    for name, service in project.services.items():
+        if routes.EXTENSION not in service and (typos := difflib.get_close_matches(routes.EXTENSION, service, 1, 0.8)):
+            yield f"service {name}: {typos[0]} is ignored; did you mean {routes.EXTENSION}?"
 
 
 def traefik_labels(project: Project, name: str) -> dict[str, str]:
