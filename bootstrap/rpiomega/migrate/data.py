@@ -7,7 +7,8 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
 
 from omega.apps.migrate.survey import Container, Mount, Original, PathFacts
-from omega.apps.model import mounts
+from omega.apps.model import mounts, ownership
+from omega.apps.model.ownership import Claim
 from omega.system.service_data import is_anonymous, is_system_path, within
 from rpiomega.apps.project.compose import Project
 
@@ -130,19 +131,30 @@ def choose_places(
             item.place = EXTERNAL
         elif not item.is_plain_volume and not secrets.keys() >= set(item.users):
             paths.append(item)
-            if stays or item.origin in written_as_such or not _is_projects_own(item, original, others):
+            if stays or item.origin in written_as_such:
                 item.place = HOST_PATH
+    not_own = ownership.paths_left(original.name, _claims(paths, original, others))
+    for item in paths:
+        if any(within(path, item.origin) for path in not_own):
+            item.place = HOST_PATH
     _keep_together(paths)
 
 
-def _is_projects_own(item: DataPath, original: Original, others: Collection[Mount]) -> bool:
-    """Others may mount a path in the project's folder, and a link or a mount may lead from there to a disk."""
-    if any(mount.path and within(mount.path, item.origin) for mount in others):
-        return False
+def _claims(paths: Collection[DataPath], original: Original, others: Collection[Mount]) -> list[Claim]:
+    """Return who uses a project's paths on its host. Readers count too, because they would miss a path that moves."""
+    claims = [Claim(mount.path, "", ownership.LIBRARY) for mount in others if mount.path]
+    for item in paths:
+        use = ownership.OWN if _is_in_folder(item, original.folder) else ownership.LIBRARY
+        claims.append(Claim(item.origin, original.name, use))
+    return claims
+
+
+def _is_in_folder(item: DataPath, folder: str) -> bool:
+    """A link or a mount may lead from a project's folder to a disk."""
     facts = item.facts
-    is_disk = facts.is_share or (facts.disk != original.folder and within(facts.disk, original.folder))
-    is_plain = facts.kind in ("file", "directory") and facts.real.endswith(item.origin.removeprefix(original.folder))
-    return within(item.origin, original.folder) and is_plain and not is_disk
+    is_disk = facts.is_share or (facts.disk != folder and within(facts.disk, folder))
+    is_plain = facts.kind in ("file", "directory") and facts.real.endswith(item.origin.removeprefix(folder))
+    return within(item.origin, folder) and is_plain and not is_disk
 
 
 def _keep_together(paths: Collection[DataPath]) -> None:
