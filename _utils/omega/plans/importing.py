@@ -52,7 +52,7 @@ class Transfer:
 
 
 @dataclass
-class Newcomer:
+class ImportedApp:
     """
     An app to import.
 
@@ -75,18 +75,18 @@ class Newcomer:
         return self.version.name
 
 
-def plan_import(newcomers: Sequence[Newcomer], host: str, node: str, timeout: float) -> Plan:
+def plan_import(apps: Sequence[ImportedApp], host: str, node: str, timeout: float) -> Plan:
     """
     Return the plan that ends when a group of apps answers on a node. Their deployment, with its routes, follows.
 
-    :param newcomers: in the order in which they start
+    :param apps: in the order in which they start
     :param timeout: seconds for an app to give the answers of its original
     """
     plan = Plan(needs_confirmation=False, interrupt_hint=f"The originals may be stopped: {AGAIN}.")
-    copies = [CopyAhead(newcomer, host, node) for newcomer in newcomers]
-    stop = StopOriginals(newcomers, host, node, copies)
-    plan.operations += [*copies, *(Claim(newcomer.name, node) for newcomer in newcomers), stop]
-    plan.operations += [Install(copies, stop), Start(newcomers, host, node), CompareAnswers(stop, timeout)]
+    copies = [CopyAhead(app, host, node) for app in apps]
+    stop = StopOriginals(apps, host, node, copies)
+    plan.operations += [*copies, *(Claim(app.name, node) for app in apps), stop]
+    plan.operations += [Install(copies, stop), Start(apps, host, node), CompareAnswers(stop, timeout)]
     return plan
 
 
@@ -94,7 +94,7 @@ def plan_import(newcomers: Sequence[Newcomer], host: str, node: str, timeout: fl
 class CopyAhead(Operation):
     """Copies the data of a running original to a checkpoint of the node, where the next attempt finds it."""
 
-    newcomer: Newcomer
+    app: ImportedApp
     host: str
     node: str
     incoming: str = field(default="", init=False)
@@ -102,23 +102,23 @@ class CopyAhead(Operation):
     _copiers: dict[Transfer, Copier] = field(default_factory=dict, init=False)
 
     def describe(self) -> list[str]:
-        return [f"copy the data of {self.newcomer.name} to {self.node} while it runs"]
+        return [f"copy the data of {self.app.name} to {self.node} while it runs"]
 
     def run(self, cluster: Cluster) -> None:
-        newcomer = self.newcomer
-        if newcomer.leftovers:
-            _withdraw(cluster, self.node, newcomer.version, newcomer.leftovers)
-        if newcomer.transfers:
+        app = self.app
+        if app.leftovers:
+            _withdraw(cluster, self.node, app.version, app.leftovers)
+        if app.transfers:
             for machine in {self.host, self.node}:
                 cluster.call(machine, rsync.install_packages)
         origin = service_data.slug(self.host)
-        incoming = cluster.call(self.node, store.open_incoming, newcomer.name, newcomer.trees, origin)
-        incoming.places(newcomer.trees)  # validates the answer
+        incoming = cluster.call(self.node, store.open_incoming, app.name, app.trees, origin)
+        incoming.places(app.trees)  # validates the answer
         self.incoming = incoming.id
-        self.places = {transfer: incoming.place_of(transfer.place) for transfer in newcomer.transfers}
+        self.places = {transfer: incoming.place_of(transfer.place) for transfer in app.transfers}
         for transfer, place in self.places.items():
             self._copiers[transfer] = Copier(
-                transfer.origin, self.host, self.node, place, f"{newcomer.name}: {transfer.label}"
+                transfer.origin, self.host, self.node, place, f"{app.name}: {transfer.label}"
             )
             if not transfer.may_change:
                 self.copy_rest(cluster, transfer)
@@ -153,7 +153,7 @@ class Claim(AssignNode):
 class StopOriginals(Operation):
     """Notes what the originals answer, and stops them. `stopped_at`: the `time.monotonic` of that."""
 
-    newcomers: Sequence[Newcomer]
+    apps: Sequence[ImportedApp]
     host: str
     node: str
     copies: Sequence[CopyAhead]
@@ -163,14 +163,14 @@ class StopOriginals(Operation):
     @property
     def names(self) -> str:
         """Those of the apps, for messages."""
-        return ", ".join(newcomer.name for newcomer in self.newcomers)
+        return ", ".join(app.name for app in self.apps)
 
     def describe(self) -> list[str]:
         return [f"stop {self.names} on {self.host}"]
 
     def run(self, cluster: Cluster) -> None:
-        for newcomer in self.newcomers:
-            newcomer.answers = cluster.query(self.host, answers.read, newcomer.name) or newcomer.answers
+        for app in self.apps:
+            app.answers = cluster.query(self.host, answers.read, app.name) or app.answers
         copiers = [copier for copy in self.copies for copier in copy.live_copiers]
         with ThreadPoolExecutor(PARALLEL_COPIES) as workers:
             stop_when_little_is_left(
@@ -179,7 +179,7 @@ class StopOriginals(Operation):
 
     def _stop(self, cluster: Cluster) -> None:
         self.stopped_at = time.monotonic()
-        expected = {newcomer.name: newcomer.answers for newcomer in self.newcomers}
+        expected = {app.name: app.answers for app in self.apps}
         cluster.call(self.host, originals.stop, expected, self.node)
         cluster.say(f"stopped {self.names} on {self.host}")
 
@@ -187,7 +187,7 @@ class StopOriginals(Operation):
         if not self.stopped_at:
             return ""
         try:
-            cluster.call(self.host, originals.resume, [newcomer.name for newcomer in self.newcomers])
+            cluster.call(self.host, originals.resume, [app.name for app in self.apps])
         except Failure as error:
             error.hint = f"{self.names} may be down, and no data is lost; when {self.host} is back, {AGAIN}"
             raise
@@ -200,7 +200,7 @@ class Install(Operation):
 
     copies: Sequence[CopyAhead]
     stop: StopOriginals
-    _installed: list[Newcomer] = field(default_factory=list, init=False)
+    _installed: list[ImportedApp] = field(default_factory=list, init=False)
     keeps_app_down = True
 
     def describe(self) -> list[str]:
@@ -215,31 +215,31 @@ class Install(Operation):
             list(workers.map(lambda copy_rest: copy_rest(), passes))
 
         for copy in sorted(self.copies, key=_shortest_host_path):
-            newcomer = copy.newcomer
-            self._installed.append(newcomer)
-            options = release.ReleaseOptions(0, ASIDE, newcomer.trees, copy.incoming, time.time())
+            app = copy.app
+            self._installed.append(app)
+            options = release.ReleaseOptions(0, ASIDE, app.trees, copy.incoming, time.time())
             directories = [place for transfer, place in copy.places.items() if not transfer.is_file]
             single_files = [place for transfer, place in copy.places.items() if transfer.is_file]
-            cluster.say(*cluster.call(copy.node, arrival.install, newcomer.version, options, directories, single_files))
+            cluster.say(*cluster.call(copy.node, arrival.install, app.version, options, directories, single_files))
 
     def undo(self, cluster: Cluster) -> str:
         # Nothing runs on the node, so a dead one must not keep the originals from starting.
         with contextlib.suppress(Failure):
-            for newcomer in reversed(self._installed):
-                _withdraw(cluster, self.stop.node, newcomer.version, newcomer.trees)
+            for app in reversed(self._installed):
+                _withdraw(cluster, self.stop.node, app.version, app.trees)
         return ""
 
 
 def _shortest_host_path(copy: CopyAhead) -> float:
     """The app that brings a directory arrives before those that mount a part of it, and would claim that part."""
-    return min((len(tree.path) for tree in copy.newcomer.trees[1:]), default=math.inf)
+    return min((len(tree.path) for tree in copy.app.trees[1:]), default=math.inf)
 
 
 @dataclass
 class Start(Operation):
     """Starts the containers of all apps without waiting for any, since they may need each other."""
 
-    newcomers: Sequence[Newcomer]
+    apps: Sequence[ImportedApp]
     host: str
     node: str
     _started: list[str] = field(default_factory=list, init=False)
@@ -248,14 +248,14 @@ class Start(Operation):
         return [f"start the same images on {self.node}"]
 
     def run(self, cluster: Cluster) -> None:
-        for newcomer in self.newcomers:
-            if newcomer.upload:
-                newcomer.upload.run(cluster)
-        names = [newcomer.name for newcomer in self.newcomers]
+        for app in self.apps:
+            if app.upload:
+                app.upload.run(cluster)
+        names = [app.name for app in self.apps]
         cluster.call(self.host, originals.set_phase, names, originals.HANDED_OVER)
-        for newcomer in self.newcomers:
-            self._started.append(newcomer.name)
-            cluster.call(self.node, release.start_received, newcomer.name)
+        for app in self.apps:
+            self._started.append(app.name)
+            cluster.call(self.node, release.start_received, app.name)
 
     def undo(self, cluster: Cluster) -> str:
         try:
@@ -279,8 +279,8 @@ class CompareAnswers(Operation):
 
     def run(self, cluster: Cluster) -> None:
         stop = self.stop
-        for newcomer in stop.newcomers:
-            require_same_answers(cluster, stop.node, newcomer.version, newcomer.answers, self.timeout)
+        for app in stop.apps:
+            require_same_answers(cluster, stop.node, app.version, app.answers, self.timeout)
         seconds = time.monotonic() - stop.stopped_at
         cluster.say(f"{stop.names}: answers as before on {stop.node}, {seconds:.0f} s after the stop")
 

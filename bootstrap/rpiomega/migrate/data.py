@@ -36,7 +36,7 @@ class DataPath:
     :param users: (service, path in its container) of each mount
     :param place: IN_FOLDER, HOST_PATH or EXTERNAL
     :param node_path: of a HOST_PATH, if the override file names another than `origin`
-    :param fate: COPIED, STAYS or FOUND; `destination` decides that
+    :param outcome: COPIED, STAYS or FOUND; `destination` decides that
     """
 
     origin: str
@@ -48,7 +48,7 @@ class DataPath:
     is_plain_volume: bool = False
     place: str = IN_FOLDER
     node_path: str = ""
-    fate: str = COPIED
+    outcome: str = COPIED
 
     @property
     def is_file(self) -> bool:
@@ -133,20 +133,19 @@ def choose_places(
             paths.append(item)
             if stays or item.origin in written_as_such:
                 item.place = HOST_PATH
-    not_own = ownership.paths_left(original.name, _claims(paths, original, others))
-    for item in paths:
-        if any(within(path, item.origin) for path in not_own):
-            item.place = HOST_PATH
+    for item in _not_own(paths, original, others):
+        item.place = HOST_PATH
     _keep_together(paths)
 
 
-def _claims(paths: Collection[DataPath], original: Original, others: Collection[Mount]) -> list[Claim]:
-    """Return who uses a project's paths on its host. Readers count too, because they would miss a path that moves."""
+def _not_own(paths: Collection[DataPath], original: Original, others: Collection[Mount]) -> list[DataPath]:
+    """Return the paths that are not wholly the project's. Readers count too: they would miss a path that moves."""
     claims = [Claim(mount.path, "", ownership.LIBRARY) for mount in others if mount.path]
     for item in paths:
         use = ownership.OWN if _is_in_folder(item, original.folder) else ownership.LIBRARY
         claims.append(Claim(item.origin, original.name, use))
-    return claims
+    left = ownership.paths_left(original.name, claims)
+    return [item for item in paths if any(within(path, item.origin) for path in left)]
 
 
 def _is_in_folder(item: DataPath, folder: str) -> bool:
@@ -172,7 +171,7 @@ def _keep_together(paths: Collection[DataPath]) -> None:
 def other_users(data: Collection[DataPath], containers: Collection[Container]) -> Iterator[str]:
     """Yield a warning for each of these containers that shares data which is copied: the two will differ."""
     for item in data:
-        if item.fate != COPIED or not item.origin:
+        if item.outcome != COPIED or not item.origin:
             continue
         for container in containers:
             if any(_shares(item, mount) for mount in container.mounts):

@@ -17,7 +17,7 @@ from omega.apps.model.permissions import ROOT
 from omega.apps.model.trees import Tree, covered, outermost
 from omega.apps.model.version import AppVersion
 from omega.plans.cluster import Cluster
-from omega.plans.importing import Newcomer, Transfer
+from omega.plans.importing import ImportedApp, Transfer
 from omega.system import layout, units
 from omega.system.errors import Refused
 from omega.system.service_data import within
@@ -28,7 +28,7 @@ from rpiomega.migrate.data import COPIED, EXTERNAL, FOUND, HOST_PATH, IN_FOLDER,
 
 
 class Destination:
-    """A node as the new home of some projects. Creating it sets the `fate` of their data. Raises Failure."""
+    """A node as the new home of some projects. Creating it sets the `outcome` of their data. Raises Failure."""
 
     def __init__(self, cluster: Cluster, host: OldHost, node: str, group: Sequence[Candidate]) -> None:
         self._cluster = cluster
@@ -47,18 +47,18 @@ class Destination:
         names = [candidate.name for candidate in self._group]
         for name in names:
             self._former += cluster.query(node, proposals.for_departure, name, names).trees
-        self._copied: list[str] = []  # the host paths and volumes that an earlier `newcomer` brings
+        self._copied: list[str] = []  # the host paths and volumes that an earlier `imported_app` brings
         self._problems: list[str] = []
         for item in self._data:
-            item.fate = self._choose_fate(item)
+            item.outcome = self._choose_outcome(item)
 
-    def _choose_fate(self, item: DataPath) -> str:
+    def _choose_outcome(self, item: DataPath) -> str:
         if item.place == IN_FOLDER:
             return COPIED
         if self._is_in_place:
             return STAYS
         if item.place == EXTERNAL:
-            return self._fate_of_volume(item)
+            return self._outcome_of_volume(item)
         there = self._paths[_path_of(item)]
         is_elsewhere = item.facts.is_share or there.is_share or item.facts.kind not in ("file", "directory")
         if not is_elsewhere and (not there.has_content or self._is_leftover(there.real)):
@@ -84,7 +84,7 @@ class Destination:
         original = self._cluster.call(self._host.name, survey.fingerprint, item.origin)
         return original == self._cluster.call(self._node, survey.fingerprint, there.real)
 
-    def _fate_of_volume(self, item: DataPath) -> str:
+    def _outcome_of_volume(self, item: DataPath) -> str:
         if not item.is_plain_volume:
             there = self._survey.volumes.get(item.volume)
             if there is None and self._is_external(item):
@@ -135,14 +135,14 @@ class Destination:
         if self._paths[naming.folder_of(candidate.name)].has_content:
             yield f"{self._node} has earlier data of {candidate.name}, which is set aside: see `rpiomega kept ls`"
         for item in candidate.data:
-            if item.fate == FOUND and item.place == HOST_PATH and not item.facts.is_share:
+            if item.outcome == FOUND and item.place == HOST_PATH and not item.facts.is_share:
                 yield f"{self._node} has {item.label} already, and the app gets that copy"
 
     def permissions(self, data: Sequence[DataPath]) -> dict[str, str]:
         """Return {name: effect} for the copies that could take the node over, however the project mounts them."""
         found = {}
         for item in data:
-            if item.fate == COPIED and item.place == HOST_PATH and _path_of(item) in self._paths:
+            if item.outcome == COPIED and item.place == HOST_PATH and _path_of(item) in self._paths:
                 path = self._paths[_path_of(item)].real
                 if Mount(path, writable=True).is_system or within(path, layout.APP_DATA):
                     found[f"path:{path}"] = ROOT
@@ -169,7 +169,7 @@ class Destination:
         for candidate in self._group:
             for item in sorted(candidate.data, key=lambda item: item.origin):
                 is_counted = any(within(item.origin, outer) for outer in counted.overlapping(item.origin))
-                if item.fate == COPIED and not is_counted:
+                if item.outcome == COPIED and not is_counted:
                     counted.add(item.origin, item.origin)
                     places = {
                         IN_FOLDER: naming.folder_of(candidate.name),
@@ -196,7 +196,7 @@ class Destination:
                     staged[facts.disk] += facts.size
         return staged
 
-    def newcomer(self, candidate: Candidate, version: AppVersion) -> Newcomer:
+    def imported_app(self, candidate: Candidate, version: AppVersion) -> ImportedApp:
         """Return what to copy for a project, besides what those before it bring. Creates its external volumes."""
         folder = naming.folder_of(candidate.name)
         real_folder = self._paths[folder].real
@@ -209,13 +209,13 @@ class Destination:
                     transfers.append(
                         Transfer(item.origin, place, item.label, item.is_file, may_change=item.is_writable)
                     )
-            elif item.fate == COPIED and (place := self._new_place(item)):
+            elif item.outcome == COPIED and (place := self._new_place(item)):
                 transfers.append(Transfer(item.origin, place, item.label, item.is_file))
                 trees.append(Tree(place).without([f"{place}/{layout.KEPT_ON_DISK}", f"{place}/lost+found"]))
         leftovers = [tree for tree in trees if tree.path == real_folder or self._is_leftover(tree.path)]
         handover = candidate.original.handover
         answers = handover.answers if handover else []
-        return Newcomer(version, without_nested(transfers), trees, leftovers, answers=answers)
+        return ImportedApp(version, without_nested(transfers), trees, leftovers, answers=answers)
 
     def _new_place(self, item: DataPath) -> str:
         """Return the node's directory for a host path or an external volume; "" if another transfer has it."""
@@ -223,7 +223,7 @@ class Destination:
             place = self._cluster.call(self._node, arrival.create_volume, item.volume)
         else:
             place = self._paths[_path_of(item)].real
-            copied = [other for other in self._data if other.place == HOST_PATH and other.fate == COPIED]
+            copied = [other for other in self._data if other.place == HOST_PATH and other.outcome == COPIED]
             if place not in outermost(self._paths[_path_of(other)].real for other in copied):
                 return ""
         if place in self._copied:

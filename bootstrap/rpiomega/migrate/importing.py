@@ -13,7 +13,7 @@ from omega.apps.model import naming, permissions
 from omega.apps.run import release
 from omega.plans import importing
 from omega.plans.deploy import DeployFacts, Upload, plan_deploy
-from omega.plans.importing import AGAIN, Newcomer
+from omega.plans.importing import AGAIN, ImportedApp
 from omega.system.errors import Failure
 from omega.system.service_data import within
 from rpiomega.apps import lock
@@ -158,11 +158,11 @@ def _import_group(examination: Examination, group: Group) -> None:
         if problems := destination.problems():  # the groups before it have taken space
             raise Refused("cannot_import", "; ".join(problems))
         resumed = [candidate for candidate in group if candidate.is_resumed]
-        newcomers = [_newcomer(destination, item, facts[item.name]) for item in group if not item.is_resumed]
+        imported_apps = [_imported_app(destination, item, facts[item.name]) for item in group if not item.is_resumed]
         for candidate in resumed:
             cluster.call(node, release.start_received, candidate.name)
-        if newcomers:
-            cluster.execute(importing.plan_import(newcomers, examination.host.name, node, timeout))
+        if imported_apps:
+            cluster.execute(importing.plan_import(imported_apps, examination.host.name, node, timeout))
         for candidate in group:
             _finish(examination, current, candidate, facts[candidate.name])
             built[candidate.name].builder.collect()
@@ -176,16 +176,16 @@ def _write_files(session: Session, candidate: Candidate) -> None:
     candidate.load(folder)
 
 
-def _newcomer(destination: Destination, candidate: Candidate, facts: DeployFacts) -> Newcomer:
+def _imported_app(destination: Destination, candidate: Candidate, facts: DeployFacts) -> ImportedApp:
     """Return what to copy. The project's files come from the original too, which has their owners."""
-    newcomer = destination.newcomer(candidate, facts.record.version)
+    imported_app = destination.imported_app(candidate, facts.record.version)
     folder = naming.folder_of(candidate.name)
-    real_folder = newcomer.trees[0].path
-    copied = [folder + transfer.place.removeprefix(real_folder) for transfer in newcomer.transfers]
+    real_folder = imported_app.trees[0].path
+    copied = [folder + transfer.place.removeprefix(real_folder) for transfer in imported_app.transfers]
     rest = {path: source for path, source in facts.sources.items() if not any(within(path, item) for item in copied)}
     if rest and facts.upload:
-        newcomer.upload = Upload(candidate.name, candidate.node, rest, facts.upload)
-    return newcomer
+        imported_app.upload = Upload(candidate.name, candidate.node, rest, facts.upload)
+    return imported_app
 
 
 def _finish(examination: Examination, current: SshCluster, candidate: Candidate, facts: DeployFacts) -> None:

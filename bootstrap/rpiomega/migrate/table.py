@@ -42,7 +42,7 @@ def lines(host: OldHost, candidates: Sequence[Candidate], site: SiteFacts) -> It
 
 def _rows(candidate: Candidate) -> Iterator[tuple[str, ...]]:
     own = [(candidate.name, candidate.node)]
-    data = [(item.label, _size(item), item.fate) for item in candidate.data]
+    data = [(item.label, _size(item), item.outcome) for item in candidate.data]
     data += [(label, "", LEFT) for label in candidate.left]
     if candidate.is_resumed:
         data = [("", "", "copied by the interrupted import")]

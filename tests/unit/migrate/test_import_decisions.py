@@ -344,7 +344,7 @@ def media(**fields):
 
 
 @pytest.mark.parametrize(
-    ("item", "has_files", "node", "fate", "is_refused"),
+    ("item", "has_files", "node", "outcome", "is_refused"),
     [
         (media(), False, "pi1", COPIED, False),
         (media(), "same", "pi0", STAYS, False),
@@ -358,9 +358,9 @@ def media(**fields):
         (media(origin="", volume="nas", place=EXTERNAL), False, "pi1", FOUND, True),
     ],
 )
-def test_an_app_never_starts_on_other_data_or_none(item, has_files, node, fate, is_refused):
+def test_an_app_never_starts_on_other_data_or_none(item, has_files, node, outcome, is_refused):
     problems = destination([item], {"/srv/media": has_files}, node).problems()
-    assert (item.fate, bool(problems)) == (fate, is_refused)
+    assert (item.outcome, bool(problems)) == (outcome, is_refused)
 
 
 @pytest.mark.parametrize(

@@ -23,7 +23,7 @@ from omega.apps.migrate.tree import Changes, Checksum
 from omega.apps.model.trees import Tree
 from omega.apps.run.release import Activation
 from omega.plans.cluster import Cluster
-from omega.plans.importing import Newcomer, Transfer, plan_import
+from omega.plans.importing import ImportedApp, Transfer, plan_import
 from omega.system.errors import Failure
 
 
@@ -132,8 +132,8 @@ class Machines(Cluster):
 
 
 def bring_in(machines):
-    newcomer = Newcomer(version_of(), [Transfer("/old/db", "/app/db", "./db")], [Tree("/app")])
-    plan_import([newcomer], "old", "new", 30).run(machines)
+    imported_app = ImportedApp(version_of(), [Transfer("/old/db", "/app/db", "./db")], [Tree("/app")])
+    plan_import([imported_app], "old", "new", 30).run(machines)
 
 
 def test_the_app_goes_on_with_all_writes_of_its_original():
@@ -187,8 +187,8 @@ def test_the_app_that_brings_a_directory_arrives_before_one_that_mounts_a_part_o
     machines = Machines()
     arrived = []
     machines._install = lambda version, *_: arrived.append(version.images) or []
-    inner = Newcomer(version_of("inner"), [], [Tree("/inner")])
-    outer = Newcomer(version_of("outer"), [], [Tree("/outer"), Tree("/srv/media")])
+    inner = ImportedApp(version_of("inner"), [], [Tree("/inner")])
+    outer = ImportedApp(version_of("outer"), [], [Tree("/outer"), Tree("/srv/media")])
     machines.installed = []
     plan_import([inner, outer], "old", "new", 30).run(machines)
     assert arrived == [["outer"], ["inner"]]
