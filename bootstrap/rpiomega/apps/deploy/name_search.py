@@ -13,7 +13,7 @@ from omega.apps.records.record_store import AppRecord
 from omega.apps.run import web_ports
 from omega.plans.cluster import Cluster
 from omega.system import routes
-from rpiomega.apps.project import names, pages
+from rpiomega.apps.project import names
 from rpiomega.apps.project.compose import Project
 from rpiomega.apps.project.names import INGRESS_PORTS, NONE, NameCandidate, NamePlan
 from rpiomega.errors import Refused
@@ -168,7 +168,7 @@ class PortSearch:
         if not found:
             return record
         taken = {*self.plan.taken, *self.read_taken()}
-        chosen = pages.choose_names(project.name, [page.found.service for page in found], taken)
+        chosen = names.page_names(project.name, [page.found.service for page in found], taken)
         for page in found:
             if name := chosen.get(page.found.service):
                 record = replace(record, pages={**record.pages, name: page.found})

@@ -2,14 +2,14 @@
 
 Most files say only which ports they publish. Which of those speaks HTTP shows once the app runs: see
 `rpiomega.apps.deploy.name_search`. The record remembers the result, so later deployments know it in advance.
-If several services have a page, each gets a name: see `rpiomega.apps.project.pages`.
+If several services have a page, each gets its service's name, such as https://films.local.
 """
 
 from __future__ import annotations
 
 import copy
 import functools
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -19,7 +19,7 @@ from omega.apps.records.record_store import DeploymentRecord
 from omega.apps.run.urls import HTTPS_PORTS, OTHER_PROTOCOL_PORTS
 from omega.apps.run.web_ports import ANY_PORT
 from omega.system import routes
-from rpiomega.apps.project import ingress, pages
+from rpiomega.apps.project import ingress
 from rpiomega.apps.project.compose import Project
 from rpiomega.errors import BadInput
 from rpiomega.site import Site
@@ -27,6 +27,9 @@ from rpiomega.site import Site
 NONE = routes.NONE  # `--ingress none`
 INGRESS_PORTS = (80, 443)
 ALL_ADDRESSES = ("", "0.0.0.0", "::")
+# These name a role in an app. They would mean nothing on the home screen, and many files have them.
+MAIN_ROLES = ("app", "web", "www", "frontend", "ui", "webui", "webserver", "server", "main", "nginx", "proxy")
+OTHER_ROLES = ("admin", "api", "backend", "db", "database", "worker", "dashboard", "docs")
 
 # Takes a TCP port of a node, or 0 for one that Docker chooses. Returns whether a name would get around the firewall.
 Restriction = Callable[[int], bool]
@@ -183,7 +186,31 @@ def likely_names(plan: NamePlan, domain: str = "") -> list[str]:
         names.add(plan.name)
     first = next((service for service in main if service in services), "")
     others = [service for service in services if service != first]
-    return sorted({*names, *pages.choose_names(plan.project.name, others, plan.taken).values()})
+    return sorted({*names, *page_names(plan.project.name, others, plan.taken).values()})
+
+
+def _is_main(app: str, service: str) -> bool:
+    """Return whether the name of a service shows that its page is that of the whole app."""
+    roles = [*MAIN_ROLES, *(f"{host_name(app)}-{role}" for role in MAIN_ROLES)]
+    return host_name(service) in (host_name(app), *roles)
+
+
+def page_names(app: str, services: Iterable[str], taken: Collection[str]) -> dict[str, str]:
+    """Return {service: SERVICE, or else APP-SERVICE}, without the services for which all names are `taken`.
+
+    A service for which `_is_main` holds prefers APP.
+    """
+    chosen: dict[str, str] = {}
+    for service in services:
+        options = [host_name(service), host_name(f"{app}-{service}")]
+        if _is_main(app, service):
+            options.insert(0, host_name(app))
+        for name in options:
+            is_free = name not in (*taken, *chosen.values(), *MAIN_ROLES, *OTHER_ROLES)
+            if is_free and not routes.problem({"name": name, "port": 1}):
+                chosen[service] = name
+                break
+    return chosen
 
 
 def _without_stale_names(project: Project, facts: NameFacts) -> NameFacts:
@@ -246,7 +273,7 @@ def _main_services(project: Project, name: str, facts: NameFacts) -> list[str]:
     main = []
     for key, service in project.services.items():
         settings = str(service.get("environment", {}))
-        if pages.is_main(project.name, key) or any(host in settings for host in hosts):
+        if _is_main(project.name, key) or any(host in settings for host in hosts):
             main.append(key)
     return main
 
