@@ -8,10 +8,8 @@ from dataclasses import asdict
 from omega.apps.model.trees import Tree
 from omega.apps.model.version import AppVersion
 from omega.backup import settings
-from omega.backup.lock import run_lock
-from omega.backup.restore import calls
+from omega.backup.restore import calls, replacement
 from omega.backup.restore import drill as drills
-from omega.backup.restore import volume as restore_volume
 from omega.repository import catalog, restic
 from omega.system import execution
 
@@ -28,7 +26,7 @@ def _request(scope, at, dry_run, **fields):
 
 @execution.errors_of_node
 def file(path, to=None, at=None, dry_run=False):
-    """Restore a file or directory. If the current version differs, it is kept as NAME.before-restore-DATE.
+    """Restore a file or directory. If the current version differs, it is kept; see `rpiomega kept`.
 
     :param path: absolute path at the time of the backup
     :param to: restore into this directory instead, creating it if needed
@@ -78,7 +76,7 @@ def volume(name, at=None, dry_run=False, force=False):
     """Restore a Docker volume or bind mount on this node.
 
     The data is written to a staging directory, verified and swapped with the current
-    data, which is kept as _data.before-restore-DATE. A dump is loaded with the command in the label
+    data, which is kept; see `rpiomega kept`. A dump is loaded with the command in the label
     rpiomega.backup.restore: in the running container, after dumping its database to the file `kept`, or otherwise in a
     temporary container without a network.
 
@@ -109,7 +107,7 @@ def volume(name, at=None, dry_run=False, force=False):
 def node(at=None, dry_run=False, force=False, only=(), skip=(), allowed=()):
     """Restore this node's backup on its replacement board: `backup.paths` outside /etc, then all volumes.
 
-    Current data that differs is kept as NAME.before-restore-DATE. A failed item does not stop the others. Login
+    Current data that differs is kept; see `rpiomega kept`. A failed item does not stop the others. Login
     files such as .ssh/authorized_keys and .bashrc are restored as NAME.from-backup; a bind mount in a system location
     such as /etc or /var/lib is restored only if `allowed` or `backup.volumes` names it.
 
@@ -244,9 +242,9 @@ def start_copy(version, snapshots, timeout=300, dry_run=False):
 
 @execution.errors_of_node
 def finish():
-    """Complete or roll back interrupted volume restores. The unit of `rpiomega restore` calls this when it stops.
+    """Complete or roll back interrupted restores. The unit of `rpiomega restore` calls this when it stops.
 
-    :return: list with one action line per volume
+    :return: list with one action line per restore
     :raises CommandExecutionError: Docker does not respond; another backup, restore or drill is running
 
     CLI Example:
@@ -256,11 +254,10 @@ def finish():
         salt-call --local backup_restore.finish
     """
     dirs = settings.BackupDirs()
-    names = restore_volume.interrupted_restores(dirs)
-    if not names:
+    if not replacement.is_interrupted(dirs):
         return []
-    with calls.open_engine() as client, run_lock(dirs):
-        return [line for name in names for line in [restore_volume.finish(client, name, dirs)] if line]
+    with calls.optional_engine() as (client, _), replacement.transaction(client, dirs) as actions:
+        return actions
 
 
 @execution.errors_of_node

@@ -7,13 +7,15 @@ import signal
 import sys
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "_utils"))
+from omega.apps.data import aside
 from omega.backup import quiesce
-from omega.backup.restore import fetch, swap
+from omega.backup.restore import fetch, volume_users
 from omega.backup.restore import volume as restore_volume
 from omega.backup.restore.common import RestoreOptions
 from omega.backup.settings import BackupDirs
 from omega.board.docker import engine
 from omega.repository import restic
+from omega.system import layout
 
 
 def die(*_arguments, **_keywords):
@@ -35,7 +37,7 @@ def during_the_restore():
 
     def die_after_the_data(*arguments):
         path = restore_into(*arguments)
-        return die() if swap.STAGING in path else path
+        return die() if path.startswith(layout.APP_DATA) else path
 
     fetch.restore_into = die_after_the_data
 
@@ -45,38 +47,38 @@ def after_the_journal():
 
 
 def while_paused():
-    swap.into_place = die
+    aside.swap = die
 
 
 def before_the_exchange():
-    swap.exchange = die
+    aside._exchange = die
 
 
 def after_the_exchange():
-    after(swap, "exchange")
+    after(aside, "_exchange")
 
 
 def between_two_steps():
-    real, swap.exchange = os.rename, lambda one, other: False
+    real, aside._exchange = os.rename, lambda one, other: False
 
     def rename(one, other):
         real(one, other)
-        if ".before-restore-" in other and swap.STAGING not in one:
+        if not one.startswith(layout.APP_DATA):
             die()
 
     os.rename = rename
 
 
 def after_the_swap():
-    after(swap, "into_place")
+    after(aside, "swap")
 
 
 def before_the_restart():
-    restore_volume._restart_containers = die
+    volume_users.restart = die
 
 
 if __name__ == "__main__":
-    moment, name, repository, dirs = sys.argv[1:]
+    moment, name, repository, dirs, layout.APP_DATA, layout.APP_RUNTIME = sys.argv[1:]
     globals()[moment]()
     restore_volume.restore_volume(
         restic.Repository(**json.loads(repository)),

@@ -8,6 +8,7 @@ from app_project import Project
 from consul_server import ConsulServer
 
 from omega.cluster.consul.client import Client
+from omega.system import layout
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 
@@ -43,6 +44,14 @@ def load_modules(tmp_path_factory, machine_grains):
         return salt.loader.minion_mods(opts, utils=salt.loader.utils(opts))
 
     return load
+
+
+@pytest.fixture(autouse=True)
+def private_kept_data(request, tmp_path_factory, monkeypatch):
+    """The tests in `backup` restore in this process. What they replace must not be listed on this machine."""
+    if request.path.parent.name == "backup":
+        for name in ("APP_DATA", "APP_RUNTIME"):
+            monkeypatch.setattr(layout, name, str(tmp_path_factory.mktemp(name)))
 
 
 # -- calls of the consul module on that server --------------------------------------------------------------

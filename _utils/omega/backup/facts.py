@@ -141,7 +141,7 @@ def gather(
             info = client.info()
             root = info["DockerRootDir"]
             manager = bool((info.get("Swarm") or {}).get("ControlAvailable"))
-            volumes = _list_volumes(client)
+            volumes = list_volumes(client)
             specs = _service_specs(client) if manager else {}
             services = {service_id: spec.get("Labels") or {} for service_id, spec in specs.items()}
             containers = _list_containers(client, services)
@@ -232,7 +232,8 @@ def _service_specs(client: DockerClient) -> dict[str, dict[str, Any]]:
         return {}
 
 
-def _list_volumes(client: DockerClient) -> tuple[Volume, ...]:
+def list_volumes(client: DockerClient) -> tuple[Volume, ...]:
+    """Return the volumes of this node, without those of sealed copies."""
     volumes = map(_parse_volume, client.api.volumes()["Volumes"] or [])
     return tuple(volume for volume in volumes if not naming.is_sealed(volume.name))
 

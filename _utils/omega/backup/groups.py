@@ -33,7 +33,7 @@ _SYSTEM_TREES = (
     *("/root", "/run", "/sbin", "/snap", "/sys", "/usr", "/var"),
 )
 _DATA_TREES = ("/var/www", "/var/tmp", *RUNTIME_MOUNT_TREES)
-# The names of what a restore leaves inside a mount point, which is not backed up.
+# Not backed up: a restore's downloads, and the copies that earlier releases have left inside a mount point.
 STAGING = ".rpiomega-restoring"
 KEPT = ".before-restore-"
 

@@ -43,9 +43,9 @@ class BackupDirs:
         return os.path.join(self.state, "requests")
 
     @property
-    def replaced(self) -> str:
-        """Path of `layout.REPLACED`."""
-        return f"{self.state}-replaced"
+    def restore_journals(self) -> str:
+        """Path of `layout.RESTORE_JOURNALS`."""
+        return os.path.join(self.state, "restores")
 
     @property
     def pause_journal(self) -> str:

@@ -7,11 +7,12 @@ from dataclasses import dataclass, replace
 
 from omega.apps.data import kept, proposals
 from omega.apps.data.kept import KeptData
-from omega.apps.data.model import FAILOVER, INCOMING, REPLACED
+from omega.apps.data.model import FAILOVER, INCOMING, NODE, REPLACED
 from omega.apps.records import history
 from omega.apps.records.record_store import AppRecord
 from omega.apps.run import control
 from omega.apps.run.replicas import Replicas, ReplicaState, primaries
+from omega.backup.restore import calls
 from omega.plans import gate
 from omega.plans.attempt import Attempt, add_data, describe_fate
 from omega.plans.base import Operation, Plan
@@ -21,7 +22,7 @@ from omega.plans.facts import read_app_record, read_images, reconcile
 from omega.plans.move_replica import SwitchPrimary
 from omega.plans.operations import RELEASE_INTERRUPTED, Release
 from omega.system import units
-from omega.system.errors import BadInput, Refused
+from omega.system.errors import BadInput, Failure, Refused
 
 STAYING = "they would replace a file, or become a part of a database or of another app's data"
 
@@ -41,7 +42,7 @@ def list_kept(cluster: Cluster, app: str = "") -> list[KeptData]:
             cluster.warn(f"warning: {node} may have other writes, so keep its card and try again: {cause}")
         for item in answers.get(node, []):
             if has_pool or item.reason != FAILOVER:
-                found.append(replace(item, app=node if item.reason == REPLACED else item.app, node=node))
+                found.append(replace(item, app=item.app or node, node=node))
     return sorted((item for item in found if app in ("", item.app)), key=lambda item: (item.app, item.time))
 
 
@@ -81,9 +82,12 @@ def prepare_restore(cluster: Cluster, app: str, name: str, timeout: int, allow: 
     item = find(cluster, app, name)
     if item.reason == INCOMING:
         raise Refused("no_data", f"{name} may be incomplete", "run that restore or move again")
-    if item.reason == REPLACED:
+    if item.is_of_node:
+        preview = cluster.query(item.node, calls.undo_restore, item.checkpoint, True)
+        return Plan([UndoNodeRestore(item, preview.actions)])
+    if item.reason == REPLACED and not item.checkpoint:
         hint = f"stop whatever uses the present data, then copy what you need from {item.path} on {item.node}"
-        raise Refused("no_data", f"{name} belongs to no app, so only you know what must stop for it", hint)
+        raise Refused("no_data", f"{name} is from an earlier release, which did not record its origin", hint)
     if item.reason == FAILOVER:
         return _plan_promotion(cluster, item, timeout, allow)
     if not item.version:
@@ -120,6 +124,8 @@ def _plan_put_back(cluster: Cluster, item: KeptData) -> Plan:
     if cluster.placement.holder(item.app) not in ("", item.node):
         hint = f"first: rpiomega move {item.app} --to {item.node}; or {by_hand}"
         raise Refused("no_node", f"{item.name} is on {item.node}, which {item.app} has left", hint)
+    if item.reason == REPLACED:
+        return Plan([UndoFileRestore(item)])
     counts = cluster.query(item.node, kept.count_returnable, item.app, item.checkpoint)
     if not counts:
         raise Refused("no_data", f"no file of {item.name} can return: {STAYING}", by_hand)
@@ -184,6 +190,39 @@ class PutBack(Operation):
 
 
 @dataclass
+class UndoFileRestore(Operation):
+    """Brings back the files of an app that `restore file` has replaced."""
+
+    item: KeptData
+
+    def describe(self) -> list[str]:
+        return [f"bring back {self.item.contents}, and keep the present ones that differ"]
+
+    def run(self, cluster: Cluster) -> None:
+        item = self.item
+        outcome = cluster.call(item.node, kept.undo_file_restore, item.app, item.checkpoint)
+        cluster.say(f"brought back {item.contents}", outcome)
+
+
+@dataclass
+class UndoNodeRestore(Operation):
+    """Brings back a node's files or volumes from before a restore. `actions`: the node's preview."""
+
+    item: KeptData
+    actions: list[str]
+
+    def describe(self) -> list[str]:
+        return self.actions
+
+    def run(self, cluster: Cluster) -> None:
+        report = cluster.call(self.item.node, calls.undo_restore, self.item.checkpoint, False)
+        cluster.say(*report.actions)
+        if report.stopped:
+            hint = f"on a manager: docker service update --force {report.stopped[0]}"
+            raise Failure(f"the data is back, but {', '.join(report.stopped)} did not restart", hint)
+
+
+@dataclass
 class PromoteKept(Operation):
     """Has the snapshot's node exchange the app's data and version. The undo is another restore."""
 
@@ -215,10 +254,10 @@ class DeleteKept(Operation):
 
     def run(self, cluster: Cluster) -> None:
         item = self.item
-        if item.reason == REPLACED:
+        if item.reason == REPLACED and not item.checkpoint:
             cluster.call(item.node, kept.delete_replaced, item.name)
         elif item.reason == FAILOVER:
             cluster.call(item.node, control.call_replica, item.app, "delete_kept", {"name": item.name})
         else:
-            cluster.call(item.node, kept.delete, item.app, item.checkpoint)
+            cluster.call(item.node, kept.delete, NODE if item.is_of_node else item.app, item.checkpoint)
         cluster.say(f"deleted {item.path} on {item.node}")

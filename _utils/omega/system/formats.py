@@ -172,6 +172,37 @@ def _first_release_journal(journal: dict[str, Any]) -> dict[str, Any]:
     return converted
 
 
+# -- conversions to later versions -------------------------------------------------------------------------
+
+
+def _journal_of_swaps(journal: dict[str, Any]) -> dict[str, Any]:
+    """Version 1 was of one volume, whose data was renamed whole, or else by a list of `moves`."""
+    if "inode" not in journal:  # it was still downloading
+        return {"begun": journal["begun"], "volumes": {}, "swaps": [], "leftovers": journal["staging"]}
+    made = journal["made"]
+    data = journal["data"]
+    kept = journal["kept"] or f"{data}.before-restore-empty"
+    swaps = [_swap(made, data, kept, journal["inode"])]
+    if "moves" in journal:
+        swaps = []
+        for source, target in journal["moves"]:
+            if service_data.within(source, made):
+                swaps.append(_swap(source, target, kept + target.removeprefix(data)))
+            else:
+                swaps.append(_swap("", source, target))
+    volumes = {journal["volume"]: data}
+    return {"begun": journal["begun"], "volumes": volumes, "swaps": swaps, "leftovers": [journal["staging"]]}
+
+
+def _swap(new: str, path: str, old: str, inode: int = 0) -> dict[str, Any]:
+    paths = {"new": new, "path": path, "old": old}
+    return {"inode": inode, **{key: _in_real_directory(value) for key, value in paths.items()}}
+
+
+def _in_real_directory(path: str) -> str:
+    return path and os.path.join(os.path.realpath(os.path.dirname(path)), os.path.basename(path))
+
+
 # -- the formats -------------------------------------------------------------------------------------------
 
 # On the workstation, or on paper.
@@ -203,7 +234,7 @@ DATA_STATE = Format("data-state")
 RELEASE_JOURNAL = Format("release-journal", (_with_defaults,), unstamped=_first_release_journal)
 IMPORT_JOURNAL = Format("import-journal")
 CHECKPOINT = Format("checkpoint", unstamped=_first_checkpoint)
-RESTORE_JOURNAL = Format("restore-journal")
+RESTORE_JOURNAL = Format("restore-journal", (_journal_of_swaps,))
 BACKUP_STATE = Format("backup-state")
 BACKUP_REQUEST = Format("backup-request")
 KNOWN_REPOSITORIES = Format("known-repositories", envelope="urls")

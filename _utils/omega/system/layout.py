@@ -49,8 +49,9 @@ BACKUP_CONFIG = "/etc/rpiomega/backup"
 BACKUP_SETTINGS = f"{BACKUP_CONFIG}/settings.json"
 BACKUP_FOLDER = "/etc/rpiomega/backup-folder"  # on the backup disk's node: has the path of the backups
 BACKUP_STATE = "/var/lib/rpiomega/backup"
-# What restores outside apps have replaced: dumps of databases, and links to the copies of files and volumes.
+# What earlier releases' restores have replaced outside apps: dumps, and links to the copies of files and volumes.
 REPLACED = f"{BACKUP_STATE}-replaced"
+RESTORE_JOURNALS = f"{BACKUP_STATE}/restores"  # see omega.backup.restore.replacement
 BACKUP_REQUESTS = f"{BACKUP_STATE}/requests"  # see omega.repository.backup_requests
 BACKUP_RUNTIME = "/run/rpiomega/backup"
 BACKUP_LOAN = "/run/rpiomega/backup-loan"  # credentials that the workstation lends a new board for its restore

@@ -54,10 +54,12 @@ def list_kept(session: Session, app: str) -> None:
 @options.yes
 @options.pass_session
 def restore(session: Session, app: str, name: str, timeout: int, allow: tuple[str, ...]) -> None:
-    """Start an app on kept data, or put displaced files back.
+    """Start an app on kept data, undo a restore, or put displaced files back.
 
     The app runs the version that wrote the data. Its present data is kept in turn, so you can go back. Displaced files
     are added to the present data, and replace nothing.
+
+    For a node's files and a stack's volumes, APP is the name of the node. The containers that use them are restarted.
     """
     action.restore_kept(session, app, name, timeout, allow)
 

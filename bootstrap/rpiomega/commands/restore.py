@@ -61,8 +61,7 @@ def app(session: Session, name: str, **given: Any) -> None:
 def file(session: Session, source: str, at: float, to: str) -> None:
     """Restore a file or a folder of an app, or on a node.
 
-    APP:PATH is as for `cp`. A current file that differs is kept: an app's in `kept ls`, a node's as
-    NAME.before-restore-DATE.
+    APP:PATH is as for `cp`. A current file that differs is kept, and `kept restore` brings it back.
     """
     if to and not to.startswith("/"):
         raise click.UsageError(f"--to must be an absolute path on the node, not {to}")
@@ -107,9 +106,8 @@ def _restore_app_file(session: Session, deployed: app_files.DeployedApp, path: A
 def volume(session: Session, name: str, at: float, node: str, force: bool) -> None:
     """Restore a Docker volume, or a bind mount by its path.
 
-    The data is restored to a staging folder, verified, then swapped in. The current
-    data is kept as _data.before-restore-DATE, and containers that use the volume are restarted. Before a dump is loaded
-    into a running database, that database is dumped to a file on the node.
+    The data is restored to a staging folder, verified, then swapped in. Containers that use the volume are
+    restarted. The current data is kept, and `kept restore` brings it back. Of a running database, a dump is kept.
     """
     name = name.rstrip("/") or name
     _restore(session, node, RestoreRequest("volume", name=name, at=at, dry_run=session.dry_run, force=force))
@@ -128,7 +126,7 @@ def node(session: Session, name: str, at: float, force: bool) -> None:
     """Restore the folders and volumes of NODE on the board that replaced it.
 
     Without --at this uses the last backup of the previous card. Folders below /etc are not restored; everything that is
-    skipped is listed. A current file that differs is kept as NAME.before-restore-DATE.
+    skipped is listed. A current file that differs is kept: see `kept ls`.
     """
     name = session.select_one(name)
     session.require_confirmable()

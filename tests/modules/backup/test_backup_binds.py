@@ -16,7 +16,7 @@ from backup_site import entry
 from docker.types import Mount
 
 from omega.backup import save
-from omega.backup.restore import drill, swap
+from omega.backup.restore import drill, replacement
 from omega.backup.restore import file as restore_file
 from omega.backup.restore import node as restore_node
 from omega.backup.restore import volume as restore_volume
@@ -138,18 +138,18 @@ def test_a_disk_is_restored_in_place_resumably_and_reported_missing_without_its_
     container.remove(force=True)  # as a service that is scaled to 0
     assert entry(node.run(), f"volume:{disk}")["files"] == 2
     (filled(disk, "newer") / "more").write_text("newer")
-    move = swap.apply_renames
+    apply = replacement._apply
 
-    def interrupted(renames):
-        move(renames[:3])
+    def interrupted(swaps):
+        apply(swaps[:1])
         raise KeyboardInterrupt
 
     with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
-        patch.setattr(swap, "apply_renames", interrupted)
+        patch.setattr(replacement, "_apply", interrupted)
         restored_volume(node, disk)
-    assert restore_volume.interrupted_restores(node.dirs) == [str(disk)]
-    restore_volume.finish(node.client, str(disk), node.dirs)
-    (kept,) = disk.glob(".*")
+    assert replacement.is_interrupted(node.dirs)
+    replacement.finish(node.client, node.dirs)
+    (kept,) = disk.glob(f".rpiomega-kept/*{disk}")
     texts = [(folder / name).read_text() for folder in (disk, kept) for name in ("data", "more")]
     assert texts == ["saved", "saved", "newer", "newer"]
 

@@ -11,11 +11,13 @@ from backup_repository import restore_fails
 from omega.apps.data import store
 from omega.apps.data.file_access import AppFile
 from omega.apps.data.file_stream import CopyError
+from omega.apps.data.model import NODE
 from omega.apps.model import naming
+from omega.apps.model.trees import Tree
 from omega.apps.model.version import AppVersion
 from omega.apps.run.runtime import App
 from omega.backup.lock import run_lock
-from omega.backup.restore import fetch, swap
+from omega.backup.restore import fetch
 from omega.backup.restore import file as restore_file
 from omega.backup.restore.common import RestoreOptions
 from omega.backup.settings import BackupDirs
@@ -73,7 +75,7 @@ def test_the_existing_target_is_kept_intact(repo, home, get, tmp_path):
     report = get(str(home))
     assert backup_repository.picture(home) == before
     assert backup_repository.picture(report.kept) == changed
-    assert report.kept.startswith(f"{home}.before-restore-2")
+    assert report.kept == store.read_all(NODE)[0].place_of(str(home))
 
 
 def test_each_name_selects_only_its_own_file(repo, home, tmp_path):
@@ -120,8 +122,7 @@ def test_a_dry_run_shows_the_plan_and_writes_nothing(repo, home, get, tmp_path):
     predicted = get(home / "acl", dry_run=True)
     assert backup_repository.picture(tmp_path / "home") == before
     done = get(home / "acl")
-    strip = [line.partition(".before-restore")[0] for line in done.actions]
-    assert [line.partition(".before-restore")[0] for line in predicted.actions] == strip
+    assert predicted.actions == done.actions[:-1]  # the last one names the kept data
     assert (predicted.files, predicted.bytes, predicted.snapshot) == (done.files, done.bytes, done.snapshot)
 
 
@@ -191,7 +192,7 @@ def test_a_full_disk_keeps_the_existing_data(repo, home, get, tmp_path, monkeypa
         with pytest.raises(ResticError) as refused:
             get(home / "large", small)
         assert refused.value.kind == "no_space"
-        assert names(small) == ["large"]
+        assert [path for path, _ in Tree(str(small)).files()] == [str(small / "large")]
         assert (small / "large").read_text() == "mine"
     finally:
         assert os.system(f"umount {small}") == 0
@@ -227,18 +228,6 @@ def test_a_restore_waits_for_the_lock_and_then_reports_it(repo, home, get, tmp_p
         restore_fails("busy"),
     ):
         get(home / "acl")
-
-
-@pytest.mark.parametrize("exchange", [True, False])
-def test_the_swap_works_without_atomic_exchange_support(tmp_path, monkeypatch, exchange):
-    if not exchange:
-        monkeypatch.setattr(swap, "exchange", lambda one, other: False)
-    (tmp_path / "old").mkdir()
-    (tmp_path / "made").mkdir()
-    (tmp_path / "made/new").touch()
-    assert swap.into_place(str(tmp_path / "made"), str(tmp_path / "old"), str(tmp_path / "kept"))
-    assert names(tmp_path) == ["kept", "old"]
-    assert names(tmp_path / "old") == ["new"]
 
 
 def test_restic_timestamps_parse_on_every_python_version():

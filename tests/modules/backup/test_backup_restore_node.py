@@ -78,7 +78,7 @@ def test_directories_and_volumes_are_restored_on_a_new_board(node):
     assert picture(node.home / "pi/notes") == notes
     assert login.read_text() == "ssh-ed25519 OLD pi\nssh-ed25519 NEW pi\n"
     assert (node.home / "other").is_dir()
-    assert any(path.startswith(f"{node.home}/pi.before-restore-") for path in report["kept"]), report
+    assert any(path.endswith(f"{node.home}/pi") for path in report["kept"]), report
     for volume in (one, two):
         assert picture(node.path(volume)) == saved[volume.name]
     assert (node.path(used) / "data").read_text() == "of the new board"
@@ -312,7 +312,7 @@ def test_a_home_restored_alone_keeps_the_current_authorized_keys(bare, what):
     path = str(bare.home / what).rstrip("/")
     done = restore_file.restore_file(bare.repository, path, RestoreOptions(), None, bare.dirs)
     assert login.read_text() == "ssh-ed25519 OLD pi\nssh-ed25519 NEW pi\n"
-    assert str(login) in done.actions[-1]
+    assert any(line.endswith(f"SSH key(s) in {login}") for line in done.actions)
     assert "matches" in restore_file.restore_file(bare.repository, path, RestoreOptions(), None, bare.dirs).actions[0]
 
 

@@ -13,8 +13,10 @@ from dockerds import missing
 from omega.agent import shell
 from omega.agent.board import Board
 from omega.agent.errors import StepError
+from omega.apps.data import store
+from omega.apps.data.model import NODE
 from omega.backup.restore import dump as dump_restore
-from omega.backup.restore import fetch, swap
+from omega.backup.restore import fetch, undo
 from omega.backup.restore import node as restore_node
 from omega.backup.restore import volume as restore_volume
 from omega.backup.restore.common import RestoreOptions
@@ -111,7 +113,7 @@ def test_a_restore_that_fails_leaves_no_volume(node, monkeypatch, mode):
 
     def damaged(*arguments):
         path = restore_into(*arguments)
-        if swap.STAGING in path and path.endswith("/_data"):
+        if path.endswith("/_data"):
             raise RestoreError("damaged", "by the test")
         return path
 
@@ -136,6 +138,10 @@ def test_a_running_database_is_replaced_only_with_force_and_is_kept(node):
         "280\n",
         0o600,
     )
+
+    undone = undo.undo(node.client, store.read_all(NODE)[-1].id, False, node.dirs)
+    assert app.run("sh", "-c", COPY["rpiomega.backup.dump"]) == "280"
+    assert pathlib.Path(undone.kept).read_text() == "113\n"
 
     app.run("sh", "-c", ": >/data/rows")  # a database that cannot be dumped is not replaced
     with restore_fails("not_restored"):

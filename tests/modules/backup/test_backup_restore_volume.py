@@ -12,13 +12,15 @@ import backup_repository
 import pytest
 from backup_repository import restore_fails
 
-from omega.backup.restore import fetch
+from omega.apps.data import store
+from omega.apps.data.model import NODE
+from omega.backup.restore import fetch, replacement, undo
 from omega.backup.restore import volume as restore_volume
 from omega.backup.restore.common import RestoreOptions
 from omega.backup.settings import BackupDirs
 from omega.repository import manifest
 from omega.repository.errors import ResticError
-from omega.system import files
+from omega.system import files, layout
 from omega.system.polling import until
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="volumes are of root")
@@ -69,13 +71,20 @@ class Box:
     def picture(self):
         return backup_repository.picture(self.data)
 
-    def beside(self):
-        return sorted(name for name in os.listdir(self.data.parent) if name not in ("_data", "opts.json"))
+    def kept(self):
+        """Return a picture of each kept copy, and of each download that was left."""
+        assert set(os.listdir(self.data.parent)) <= {"_data", "opts.json"}
+        return [backup_repository.picture(item.place_of(str(self.data))) for item in store.read_all(NODE)]
+
+    def kill_restore(self, moment):
+        repository, dirs = (json.dumps(dataclasses.asdict(one)) for one in (self.repo.repository, self.dirs))
+        arguments = [moment, self.name, repository, dirs, layout.APP_DATA, layout.APP_RUNTIME]
+        command = [sys.executable, str(HERE / "backup_volume_killed.py"), *arguments]
+        killed = subprocess.run(command, capture_output=True, text=True, timeout=240, check=False)
+        assert killed.returncode == -9, killed.stderr
 
     def empty(self):
-        """Give the volume other data, and no copy of the old beside it."""
-        for name in self.beside():
-            files.remove_tree(str(self.data.parent / name))
+        """Give the volume other data."""
         files.remove_tree(str(self.data))
         self.data.mkdir()
         (self.data / "later").write_text("made after the snapshot")
@@ -98,8 +107,7 @@ def made(client, image, tmp_path_factory):
 def box(made):
     yield made
     made.clear()
-    with_journal = restore_volume.journal_path(made.dirs, made.name)
-    pathlib.Path(with_journal).unlink(missing_ok=True)
+    files.remove_tree(made.dirs.restore_journals)
 
 
 def seen_in(container, path="/data/later"):
@@ -111,8 +119,19 @@ def test_a_volume_is_restored_with_all_metadata_and_the_old_data_is_kept(box):
     report = box.restore()
     assert box.picture() == box.saved
     assert backup_repository.picture(report.kept) == changed
-    assert box.beside() == [os.path.basename(report.kept)]
-    assert not os.path.exists(restore_volume.journal_path(box.dirs, box.name))
+    assert box.kept() == [changed]
+    assert not replacement.is_interrupted(box.dirs)
+
+
+def test_kept_restore_undoes_the_restore_of_a_volume_that_is_in_use(box):
+    changed = box.empty()
+    container = box.run()
+    box.restore(force=True)
+    (checkpoint,) = store.read_all(NODE)
+    assert f"restart {container.name}" in undo.undo(box.client, checkpoint.id, True, box.dirs).actions
+    assert seen_in(container) == "gone"
+    undo.undo(box.client, checkpoint.id, False, box.dirs)
+    assert (box.picture(), box.kept(), seen_in(container)) == (changed, [box.saved], "there")
 
 
 def test_a_dry_run_shows_the_plan_and_writes_nothing(box):
@@ -132,7 +151,7 @@ def test_a_volume_in_use_is_untouched_without_force(box):
         box.restore()
     assert container.name in refused.value.message and "--force" in refused.value.hint
     assert box.picture() == changed
-    assert box.beside() == []
+    assert box.kept() == []
 
 
 def test_with_force_its_containers_see_the_restored_data(box):
@@ -170,7 +189,7 @@ def test_a_damaged_backup_leaves_the_volume_unchanged(box):
     finally:
         for pack, content in packs.items():
             pack.write_bytes(content)
-    assert (box.picture(), box.beside()) == (changed, [])
+    assert (box.picture(), box.kept()) == (changed, [])
 
 
 def test_no_space(box, monkeypatch):
@@ -216,33 +235,25 @@ MOMENTS = (
 def test_a_volume_restore_is_atomic_when_killed_at_any_point(box, moment):
     changed = box.empty()
     container = box.run()
-    repository, dirs = (json.dumps(dataclasses.asdict(one)) for one in (box.repo.repository, box.dirs))
-    command = [sys.executable, str(HERE / "backup_volume_killed.py"), moment, box.name, repository, dirs]
-    killed = subprocess.run(command, capture_output=True, text=True, timeout=240, check=False)
-    assert killed.returncode == -9, killed.stderr
+    box.kill_restore(moment)
     if moment != "between_two_steps":
         assert box.picture() in (changed, box.saved)
-    done = restore_volume.finish(box.client, box.name, box.dirs)
+    done = replacement.finish(box.client, box.dirs)
     new = moment in ("after_the_exchange", "between_two_steps", "after_the_swap", "before_the_restart")
     assert box.picture() == (box.saved if new else changed)
     if moment != "during_the_restore":
-        assert ("complete" if new else "roll back") in done
-    assert restore_volume.finish(box.client, box.name, box.dirs) == ""
+        assert ("complete" if new else "roll back") in done[0]
+    assert replacement.finish(box.client, box.dirs) == []
     container.reload()
     assert container.status == "running", "no container stays paused"
     until(lambda: seen_in(container) == ("gone" if new else "there"), 30, "the container to see the volume's data")
-    if new:
-        assert [backup_repository.picture(box.data.parent / name) for name in box.beside()] == [changed]
-    elif moment != "during_the_restore":
-        assert box.beside() == []
+    assert box.kept() == ([changed] if new else [])
 
 
 def test_the_next_restore_of_a_volume_finishes_the_interrupted_one_first(box):
     box.empty()
-    repository, dirs = (json.dumps(dataclasses.asdict(one)) for one in (box.repo.repository, box.dirs))
-    command = [sys.executable, str(HERE / "backup_volume_killed.py"), "after_the_swap", box.name, repository, dirs]
-    assert subprocess.run(command, capture_output=True, timeout=240, check=False).returncode == -9
+    box.kill_restore("after_the_swap")
     report = box.restore()
     assert report.actions[0].startswith("complete")
     assert box.picture() == box.saved
-    assert len(box.beside()) == 2
+    assert len(box.kept()) == 2

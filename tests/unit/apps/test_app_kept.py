@@ -8,9 +8,10 @@ import pytest
 from simulated_docker import version_of
 from test_app_checkpoints import activate, create_node, fail, kept_of, set_up_backups, update
 
-from omega.apps.data import aside, backends, kept, model, proposals, store
-from omega.apps.data.model import ASIDE, BACKUP, COPY, DISPLACED, FAILED, RESTORE
+from omega.apps.data import aside, backends, file_access, kept, model, proposals, store
+from omega.apps.data.model import ASIDE, BACKUP, COPY, DISPLACED, FAILED, REPLACED, RESTORE
 from omega.apps.migrate import departure
+from omega.apps.model import naming
 from omega.apps.model.ownership import LIBRARY, OWN
 from omega.apps.model.trees import Tree
 from omega.apps.run import control, release, starter
@@ -85,6 +86,22 @@ def test_a_file_or_link_in_place_of_a_directory_keeps_only_its_files_from_return
         write(photos / "letters")
     assert kept.put_back("shop", kept_of(DISPLACED)[0].id) == 1
     assert [path.exists() for path in added] == [True, False, True]
+
+
+def test_kept_restore_brings_back_the_file_that_restore_file_has_replaced(node, photos):
+    letter = write(photos / "album/letter", "final")
+    update("old", [photos])
+    os.makedirs(naming.gate_of("shop"), exist_ok=True)
+    saved = write(node.root / "download/letter", "draft")
+    access = file_access.MountAccess(file_access.AppFile("shop", str(photos), "album/letter"))
+    replaced = file_access.restore(access, str(saved)).kept
+    assert (letter.read_text(), kept_of(REPLACED)) == ("draft", [replaced])
+
+    with letter.open(), pytest.raises(Failure, match="open"):
+        kept.undo_file_restore("shop", replaced.id)
+    kept.undo_file_restore("shop", replaced.id)
+    (in_turn,) = kept_of(REPLACED)
+    assert (letter.read_text(), copy_in(in_turn, letter).read_text()) == ("final", "draft")
 
 
 def test_a_rollback_also_keeps_the_new_files_in_the_apps_folder_for_good(node):

@@ -55,6 +55,9 @@ class RestoreNode(SaltNode):
         super().start()
         shutil.copytree(backup, folder / "etc/rpiomega/backup", dirs_exist_ok=True)
         self.install("restic", command[0])
+        # Keep what a restore replaces, and its records, out of this machine's folders.
+        self.inside("mount", "--bind", str(self.data), str(self.data))
+        self.inside("mount", "-t", "tmpfs", "none", "/srv")
 
 
 @pytest.fixture

@@ -1,6 +1,5 @@
 """Restoring over an unchanged file, a missing volume, or a crash-looping container."""
 
-import json
 import os
 import shutil
 from types import SimpleNamespace
@@ -9,10 +8,10 @@ import docker
 import pytest
 
 from omega.apps.data import kept
-from omega.apps.data.model import REPLACED
+from omega.apps.data.model import NODE, REPLACED
 from omega.backup import quiesce
 from omega.backup.facts import Container
-from omega.backup.restore import fetch, swap
+from omega.backup.restore import fetch, volume_users
 from omega.backup.restore import file as restore_file
 from omega.backup.restore import volume as restore_volume
 from omega.backup.restore.common import RestoreOptions
@@ -46,7 +45,8 @@ def home(tmp_path, monkeypatch):
 @pytest.fixture
 def dirs(tmp_path, monkeypatch):
     dirs = BackupDirs(state=str(tmp_path / "state"), run=str(tmp_path / "run"))
-    monkeypatch.setattr(layout, "REPLACED", dirs.replaced)
+    for name in ("APP_DATA", "APP_RUNTIME", "REPLACED"):
+        monkeypatch.setattr(layout, name, str(tmp_path / name))
     return dirs
 
 
@@ -76,8 +76,7 @@ def test_only_differing_files_are_kept(home, tmp_path, dirs, change):
     if change:
         change(home)
     report = restore_file.restore_file(None, str(home), RestoreOptions(), dirs=dirs)
-    copies = [str(path) for path in tmp_path.glob("*.before-restore-*")]
-    assert copies == [item.path for item in replaced()] == ([report.kept] if change else [])
+    assert [item.path + str(home) for item in replaced()] == ([report.kept] if change else [])
     assert (home / "below/notes").read_text() == "as it was saved"
     assert report.actions[0].startswith("skip") == (not change)
 
@@ -87,16 +86,16 @@ def test_kept_deletes_only_the_replaced_copy_that_it_is_given(home, dirs):
     for change in (change_text, add_file):
         change(home)
         copies.append(restore_file.restore_file(None, str(home), RestoreOptions(), dirs=dirs).kept)
-    names = {item.path: item.name for item in replaced()}
-    kept.delete_replaced(names[copies[0]])
-    assert [item.path for item in replaced()] == copies[1:]
+    kept.delete(NODE, replaced()[0].checkpoint)
+    assert [item.path + str(home) for item in replaced()] == copies[1:]
     assert [os.path.exists(path) for path in (*copies, home / "below/notes")] == [False, True, True]
 
 
 def test_kept_does_not_follow_a_link_that_has_replaced_the_parent_of_a_copy(tmp_path, dirs):
     (tmp_path / "shared").mkdir()
-    copy = swap.kept_path(str(tmp_path / "shared/notes"), "1")
-    swap.register(copy, dirs)
+    copy = str(tmp_path / "shared/notes.before-restore-1")  # of an earlier release
+    os.mkdir(layout.REPLACED)
+    os.symlink(copy, f"{layout.REPLACED}/before-restore-1")
     files.write(copy, "text")
     (tmp_path / "shared").rename(tmp_path / "private")
     (tmp_path / "shared").symlink_to("private")
@@ -135,8 +134,5 @@ def test_a_crash_looping_container_blocks_neither_backup_nor_restore(tmp_path, m
         data.mkdir()
     assert (paused.names, paused.problem, quiesce.pending(dirs.pause_journal)) == ([], "", [])
 
-    monkeypatch.setattr(restore_volume, "RESTART_TIMEOUT", 0)
-    journal = {"data": str(data), "kept": "", "made": "", "staging": "", "inode": data.stat().st_ino, "begun": "now"}
-    (tmp_path / "state/restores").mkdir(parents=True)
-    (tmp_path / "state/restores/db.json").write_text(json.dumps(journal))
-    assert restore_volume.finish(client, "db", dirs).startswith("complete")
+    monkeypatch.setattr(volume_users, "RESTART_TIMEOUT", 0)
+    volume_users.restart(client, "db", str(data))  # would raise if it waited for the container

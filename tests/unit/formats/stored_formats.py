@@ -5,7 +5,6 @@ Both run in an empty directory, which `redirect` puts in the place of a node's. 
 """
 
 import base64
-import contextlib
 import dataclasses
 import hashlib
 import json
@@ -15,6 +14,7 @@ from types import SimpleNamespace
 from unittest import mock
 
 from omega.agent.board import Board
+from omega.apps.data import aside
 from omega.apps.data import store as checkpoints
 from omega.apps.data.model import Checkpoint
 from omega.apps.images import built_registry
@@ -28,7 +28,7 @@ from omega.apps.run import journal, runtime
 from omega.backup import disk_retention, inventory, repositories, save, state
 from omega.backup.facts import Container, Volume
 from omega.backup.master_restore import MasterFile
-from omega.backup.restore import fetch, volume
+from omega.backup.restore import fetch, replacement
 from omega.backup.settings import BackupDirs
 from omega.board.docker import settings as docker_settings
 from omega.board.network import wireguard
@@ -556,31 +556,20 @@ class KeptData(Stored):
 
 class RestoreJournal(Stored):
     name = "restore-journal"
-    file = "backup-state/restores/front_db.json"
-
-    def docker(self):
-        """Replace what needs Docker, and give the restored directory a fixed inode."""
-        return mock.patch.multiple(
-            volume,
-            inspect=mock.DEFAULT,
-            volume_path=lambda _volume: "data",
-            containers_using=mock.Mock(side_effect=InterruptedError),
-            _restart_containers=mock.DEFAULT,
-            quiesce=mock.DEFAULT,
-            _inode=lambda path: 4711 if Path(path, "restored").exists() else None,
-        )
+    file = "backup-state/restores/_node.json"
 
     def write(self):
-        """Cut a restore short before its first rename."""
-        files.write("staging/new/restored", "")
-        with self.docker(), mock.patch.object(volume, "finish"), contextlib.suppress(InterruptedError):
-            volume._install(None, SimpleNamespace(name="front_db"), "staging/new", "", DIRS)
+        swap = replacement.Swap("staging/new", "./data", "kept/data", 4711)
+        journal = replacement.RestoreJournal("2027-01-15 08:00:00Z", {"front_db": "data"}, [swap], ["staging"])
+        replacement._write(journal, DIRS)
 
     def check(self):
         files.write("staging/new/restored", "")
-        with self.docker():
-            volume.finish(None, "front_db", DIRS)
+        stand_ins = dict.fromkeys(("dump", "quiesce", "volume_users"), mock.DEFAULT)
+        with mock.patch.multiple(replacement, **stand_ins) as docker, mock.patch.object(aside, "require_no_link"):
+            replacement.finish(mock.sentinel.client, DIRS)
         assert Path("data/restored").exists()
+        docker["volume_users"].restart.assert_called_once_with(mock.sentinel.client, "front_db", "data")
 
 
 class BackupState(Stored):

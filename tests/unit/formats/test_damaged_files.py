@@ -21,7 +21,7 @@ from omega.apps.records.record_store import AppRecord, DamagedRecord
 from omega.apps.records.source_store import read_summary
 from omega.apps.run import inspection, journal, runtime
 from omega.backup import facts, plan, repositories
-from omega.backup.restore import volume
+from omega.backup.restore import replacement
 from omega.backup.settings import BackupSettings
 from omega.health.facts import stored_files
 from omega.plans.cluster import Cluster, SiteFacts
@@ -116,7 +116,7 @@ def test_a_damaged_list_is_not_started_afresh(secrets, tmp_path, content):
         record_store.history_path(secrets, "blog", "sources-summary.json"): partial(read_summary, secrets, "blog"),
         update_journal.PATH: update_journal.read,
         repositories.RECORD: lambda: repositories.record_urls(".", ["rest:https://pi1/pi2"]),
-        volume.journal_path(DIRS, "front_db"): lambda: volume.finish(None, "front_db", DIRS),
+        f"{DIRS.restore_journals}/front_db.json": lambda: replacement.finish(None, DIRS),
     }
     for file, use in uses.items():
         files.write(os.path.abspath(file), content)

@@ -4,9 +4,10 @@ import pytest
 from simulated_apps import ADDRESSES, APP, NEW, OLD, TIMEOUT, SimulatedCluster, record_of, version_of
 
 from omega.apps.data.kept import KeptData
-from omega.apps.data.model import REPLACED
+from omega.apps.data.model import NODE, REPLACED
 from omega.apps.run import saved_routes
 from omega.apps.run.replicas import AUTO, PoolState, Replicas, ReplicaState
+from omega.backup.restore.calls import UndoReport
 from omega.plans import kept
 from omega.plans.cluster import SiteFacts
 from omega.plans.move_replica import SwitchPrimary
@@ -83,7 +84,7 @@ def test_an_ambiguous_name_deletes_nothing():
     assert kept.prepare_deletion(cluster, APP, "b:kept-1").operations[0].item.node == "b"
 
 
-def test_a_replaced_file_is_listed_and_deleted_under_the_name_of_its_node():
+def test_a_copy_of_an_earlier_release_is_listed_and_deleted_under_the_name_of_its_node():
     cluster = cluster_with_snapshot("")
     replaced = KeptData("", "before-restore-1", 1.0, "/home/pi.before-restore-1", REPLACED)
     cluster.kept_read_all = lambda node: [replaced] if node.name == "b" else []
@@ -93,6 +94,26 @@ def test_a_replaced_file_is_listed_and_deleted_under_the_name_of_its_node():
         kept.prepare_restore(cluster, "b", replaced.name, TIMEOUT)
     kept.prepare_deletion(cluster, "b", replaced.name).run(cluster)
     assert deleted == [("b", replaced.name)]
+
+
+def test_a_nodes_checkpoint_is_restored_and_deleted_on_that_node():
+    cluster = cluster_with_snapshot("")
+    replaced = KeptData("", "replaced-7", 7.0, "/kept/7", REPLACED, checkpoint="7", is_of_node=True)
+    cluster.kept_read_all = lambda node: [replaced] if node.name == "b" else []
+    changes = []
+
+    def undo_restore(node, checkpoint_id, dry_run):
+        if not dry_run:
+            changes.append((node.name, checkpoint_id))
+        return UndoReport(["restart shop_web"], [])
+
+    cluster.calls_undo_restore = undo_restore
+    cluster.kept_delete = lambda node, *arguments: changes.append((node.name, *arguments))
+    plan = kept.prepare_restore(cluster, "b", replaced.name, TIMEOUT)
+    assert (plan.operations[0].describe(), changes) == (["restart shop_web"], [])
+    plan.run(cluster)
+    kept.prepare_deletion(cluster, "b", replaced.name).run(cluster)
+    assert changes == [("b", "7"), ("b", NODE, "7")]
 
 
 @pytest.mark.parametrize(("nodes", "kind"), [("", "no_node"), ("bm", "not_alone"), ("m", "no_copy")])

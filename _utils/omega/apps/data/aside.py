@@ -1,12 +1,13 @@
 """
 Sets data aside and brings it back, by renaming it on its own file system. That needs neither time nor space.
 
-Nothing here deletes or overwrites a file, and each function can be repeated after a power cut.
+Nothing here deletes or overwrites a file, and each function but `swap` can be repeated after a power cut.
 """
 
 from __future__ import annotations
 
 import contextlib
+import ctypes
 import errno
 import os
 import shutil
@@ -19,6 +20,8 @@ from omega.system.errors import Failure
 from omega.system.service_data import within
 
 COPY_TIMEOUT = 24 * 3600  # seconds
+_RENAME_EXCHANGE = 2  # renameat2(2)
+_AT_FDCWD = -100
 
 
 def folder_for(app: str, checkpoint_id: str, path: str) -> str:
@@ -52,7 +55,7 @@ def move_tree(source: Tree, target: str) -> None:
 
 def _merge(source: str, target: str, excluded: Collection[str]) -> None:
     os.makedirs(target, exist_ok=True)
-    _copy_attributes(source, target)
+    copy_attributes(source, target)
     for name in sorted(os.listdir(source)):
         old = os.path.join(source, name)
         new = os.path.join(target, name)
@@ -103,6 +106,38 @@ def move(source: str, target: str) -> None:
         _move_by_copying(source, target)
 
 
+def swap(new: str, path: str, old: str) -> None:
+    """
+    Move `path` to `old` and `new` to `path`, where they exist; in one step, if the file system can do that.
+
+    The present data is never at `new`, which may be deleted. Instead `new` is briefly at `old`: after a power cut,
+    the caller must recognize it by its inode, and move it back.
+    """
+    require_no_link(os.path.dirname(path))
+    mounts.require_none_inside(path)
+    if os.path.lexists(new) and os.path.lexists(path) and not os.path.lexists(old):
+        move(new, old)
+        if _exchange(old, path):
+            return
+        move(old, new)
+    for source, target in ((path, old), (new, path)):
+        if os.path.lexists(source):
+            move(source, target)
+
+
+def _exchange(first: str, second: str) -> bool:
+    """Exchange two paths atomically. Return False if the file system cannot."""
+    renameat2 = getattr(ctypes.CDLL(None, use_errno=True), "renameat2", None)  # glibc 2.28
+    if renameat2 is None:
+        return False
+    if renameat2(_AT_FDCWD, os.fsencode(first), _AT_FDCWD, os.fsencode(second), _RENAME_EXCHANGE) == 0:
+        return True
+    number = ctypes.get_errno()
+    if number in (errno.EINVAL, errno.ENOSYS, errno.ENOTSUP, errno.EXDEV):
+        return False
+    raise OSError(number, os.strerror(number), second)
+
+
 def _move_by_copying(source: str, target: str) -> None:
     """For another file system. Also, mergerfs and overlayfs refuse some renames within one mount."""
     partial = target + files.TEMPORARY
@@ -123,10 +158,11 @@ def create_parents(source: str, target: str) -> None:
         create_parents(os.path.dirname(source), parent)
         require_no_link(parent)
         os.mkdir(parent)
-        _copy_attributes(os.path.dirname(source), parent)
+        copy_attributes(os.path.dirname(source), parent)
 
 
-def _copy_attributes(source: str, target: str) -> None:
+def copy_attributes(source: str, target: str) -> None:
+    """Give a directory the owner, mode, times and extended attributes of another."""
     status = os.stat(source)
     with contextlib.suppress(PermissionError):  # FAT has neither owners nor modes
         os.chown(target, status.st_uid, status.st_gid)

@@ -9,17 +9,18 @@ All functions raise Failure or OSError.
 from __future__ import annotations
 
 import contextlib
+import glob
 import hashlib
 import os
 import shutil
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from typing import IO, Optional
 from urllib.parse import quote
 
 from omega.apps.data import aside, file_stream, store
 from omega.apps.data.file_stream import DIRECTORY, FILE, PERMISSIONS, CopySummary, Header, StagedFile, StreamEntry
-from omega.apps.data.model import ASIDE, DISPLACED, Checkpoint
+from omega.apps.data.model import ASIDE, REPLACED, Checkpoint
 from omega.apps.model import mounts, naming
 from omega.apps.model.trees import Tree
 from omega.apps.run import runtime
@@ -185,6 +186,15 @@ def restore(access: MountAccess, restored: str) -> RestoredFiles:
     return RestoredFiles(writer.added, store.write(replace(writer.kept, counts={access.root: writer.count})))
 
 
+def is_open(paths: Iterable[str]) -> bool:
+    """Return whether any process has one of these files, or a file below one of these directories, open."""
+    opened = set()
+    for descriptor in glob.iglob("/proc/[0-9]*/fd/*"):
+        with contextlib.suppress(OSError):
+            opened.add(os.stat(descriptor)[1:3])  # compare inode and device: paths differ inside a container
+    return any(status[1:3] in opened for path in paths for _, status in Tree(path).files())
+
+
 class _MountWriter(file_stream.Unpacker):
     def __init__(self, stream: IO[bytes], access: MountAccess) -> None:
         super().__init__(stream)
@@ -251,7 +261,7 @@ class _Restore(_MountWriter):
         with contextlib.ExitStack() as stack:
             if not self.kept:
                 stack.enter_context(self._access.app.locked())  # until it has a file: an empty checkpoint is pruned
-                self.kept = store.create(self._access.app, ASIDE, DISPLACED, [Tree(self._access.root)])
+                self.kept = store.create(self._access.app, ASIDE, REPLACED, [Tree(self._access.root)])
             place = self.kept.place_of(target.path)
             aside.create_parents(target.path, place)
             entry = stack.enter_context(file_stream.open_entry("/", place.lstrip("/")))

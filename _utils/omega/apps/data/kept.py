@@ -1,4 +1,4 @@
-"""A node's part of `rpiomega kept`: the apps' checkpoints, failovers' snapshots, and what other restores replaced."""
+"""A node's part of `rpiomega kept`: the checkpoints, failovers' snapshots, and the copies of earlier releases."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from typing import Optional
 
-from omega.apps.data import aside, libraries, scope, store
-from omega.apps.data.model import CONTENTS, FAILOVER, REPLACED, Checkpoint, Reason
+from omega.apps.data import aside, file_access, libraries, scope, store
+from omega.apps.data.model import CONTENTS, FAILOVER, NODE, REPLACED, Checkpoint, Reason
 from omega.apps.model import naming, ownership
 from omega.apps.model.trees import Tree
 from omega.apps.run import journal, runtime
@@ -29,11 +29,12 @@ class KeptData:
     """
     A line of `rpiomega kept ls`. The fields are those of `Checkpoint`.
 
-    :param app: for REPLACED, which is no app's data: the name of the node; "" in that node's own answer
+    :param app: for data of no app: the name of the node; "" in that node's own answer
     :param time: the Unix time at which it was set aside
     :param path: where the owner finds the files
-    :param checkpoint: its ID; "" for REPLACED, and for a failover's snapshot, which the replication daemon manages
+    :param checkpoint: its ID; "" for a copy in `layout.REPLACED`, and for a failover's snapshot
     :param node: "" in a node's own answer
+    :param is_of_node: it is a checkpoint of the NODE
     """
 
     app: Name
@@ -46,12 +47,13 @@ class KeptData:
     version: str = ""
     checkpoint: Name = ""
     node: Name = ""
+    is_of_node: bool = False
 
 
 def read_all() -> list[KeptData]:
     """Return what this node keeps, also of removed apps."""
     checkpoints = [checkpoint for app in store.apps() for checkpoint in store.read_all(app)]
-    return [*map(_of_checkpoint, checkpoints), *_of_failovers(), *_of_other_restores()]
+    return [*map(_of_checkpoint, checkpoints), *_of_failovers(), *_of_earlier_releases()]
 
 
 def names_on(path: str) -> list[str]:
@@ -64,12 +66,12 @@ def names_on(path: str) -> list[str]:
             if any(mounts.mount_point(folder, points) == disk for folder in item.folders.values()):
                 found.append(item)
     found.sort(key=lambda item: int(item.id))
-    return [f"{item.app} {item.name}" for item in found]
+    return [f"{'NODE' if item.app == NODE else item.app} {item.name}" for item in found]
 
 
 def _of_checkpoint(item: Checkpoint) -> KeptData:
     return KeptData(
-        item.app,
+        "" if item.app == NODE else item.app,
         item.name,
         int(item.id),
         item.location,
@@ -78,6 +80,7 @@ def _of_checkpoint(item: Checkpoint) -> KeptData:
         item.expires,
         item.version,
         item.id,
+        is_of_node=item.app == NODE,
     )
 
 
@@ -89,7 +92,7 @@ def _of_failovers() -> Iterator[KeptData]:
         yield KeptData(app, name, kept_at, path, version=runtime.read_data_state(path).version)
 
 
-def _of_other_restores() -> Iterator[KeptData]:
+def _of_earlier_releases() -> Iterator[KeptData]:
     for entry in glob.glob(f"{layout.REPLACED}/*"):
         path = os.readlink(entry) if os.path.islink(entry) else entry
         if os.path.lexists(path):  # the owner may have deleted it, or its disk is absent
@@ -97,8 +100,8 @@ def _of_other_restores() -> Iterator[KeptData]:
 
 
 def delete_replaced(name: str) -> None:
-    """Delete what a restore outside an app has replaced. Raise Failure if it is gone, or a link leads elsewhere."""
-    paths = {item.name: item.path for item in _of_other_restores()}
+    """Delete a copy in `layout.REPLACED`. Raise Failure if it is gone, or a link leads elsewhere."""
+    paths = {item.name: item.path for item in _of_earlier_releases()}
     if name not in paths:
         raise Failure(f"this node no longer has {name}", "rpiomega kept ls")
     aside.require_no_link(os.path.dirname(paths[name]))
@@ -139,6 +142,25 @@ def put_back(name: str, checkpoint_id: str) -> int:
         counts = store.count_files(checkpoint)
         store.write(replace(checkpoint, counts=counts))
         return sum(counts.values())
+
+
+def undo_file_restore(name: str, checkpoint_id: str) -> str:
+    """Copy the files that `restore file` has replaced back into their mount. Return a line about the present ones."""
+    app = App(name)
+    checkpoint = _find_unused(app, checkpoint_id)
+    trees = _writable_trees(app, checkpoint)
+    if not trees:
+        cause = f"the files of {checkpoint.name} would become a part of another app's data"
+        raise Failure(cause, f"copy them from {checkpoint.location}")
+    root = trees[0].path
+    place = checkpoint.place_of(root)
+    aside.require_no_link(place)
+    if file_access.is_open(root + path.removeprefix(place) for path, _ in Tree(place).files()):
+        raise Failure(f"a running program has a file of {checkpoint.name} open", f"first run `rpiomega stop {name}`")
+    restored = file_access.restore(file_access.MountAccess(file_access.AppFile(name, root)), place)
+    os.sync()
+    delete(name, checkpoint_id)
+    return f"kept {restored.kept.describe()}" if restored.kept else "no present file differed"
 
 
 def add_missing(name: str, checkpoint_id: str, path: str) -> int:
@@ -186,6 +208,8 @@ def _is_free(path: str) -> bool:
 
 
 def _find_unused(app: App, checkpoint_id: str) -> Checkpoint:
+    if app.name == NODE and store.is_changing(NODE):
+        raise Failure("an unfinished restore may need this data", "salt-call --local backup_restore.finish")
     entry = journal.read(app.name)
     if entry and checkpoint_id in [item.id for item in (entry.checkpoint, entry.source, entry.failed) if item]:
         raise Failure(f"an unfinished change of {app.name} needs this data", "rpiomega status")

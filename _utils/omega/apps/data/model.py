@@ -36,6 +36,7 @@ DISPLACED = "displaced"
 INCOMING = "incoming"
 FAILOVER = "failover"
 REPLACED = "replaced"
+DUMP = "dump"
 CONTENTS = {
     UPDATE: "the data from before an update",
     ROLLBACK: "the data from before a rollback",
@@ -47,16 +48,18 @@ CONTENTS = {
     INCOMING: "the copy for an unfinished restore or move",
     FAILOVER: "writes that a failover or a restore has left behind",
     REPLACED: "a file or a stack's data from before a restore",
+    DUMP: "a database's dump from before a restore",
 }
 Reason = Annotated[str, Matches("|".join(CONTENTS))]
 
+NODE = "_node"  # in place of an app, for what belongs to none. No app can have this name
 LIFETIME = 14 * 86400  # seconds
 
 
 @dataclass(frozen=True)
 class Checkpoint:
     """
-    The saved data of an app.
+    The saved data of an app, or of the NODE.
 
     :param version: the ID of the `AppVersion` that wrote the data; "" for loose files, on which no version can start
     :param created: the Unix time of the data
@@ -66,7 +69,7 @@ class Checkpoint:
     :param snapshot: restic's ID, for the kind BACKUP, unless it `is_pending`
     :param mount_points: those above the `trees` when they were saved
     :param folders: {path of a tree: the directory that has it under its full path}, for the kinds COPY and ASIDE
-    :param counts: {path of a tree: the number of its files}, for DISPLACED
+    :param counts: {path of a tree: the number of its files}, for DISPLACED and REPLACED
     :param origin: the node that the data is from, for INCOMING
     """
 

@@ -1,5 +1,5 @@
 """
-Creates, lists, restores and prunes the checkpoints of an app, on its node.
+Creates, lists, restores and prunes the checkpoints of an app, on its node, and those of the NODE itself.
 
 Each has a file ID.json in `naming.kept_of`, which is written before any data goes to it.
 The functions that take an `App` need its lock, and raise Failure or OSError.
@@ -16,7 +16,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import asdict, replace
 
 from omega.apps.data import aside, backends, scope
-from omega.apps.data.model import ASIDE, BACKUP, DISPLACED, INCOMING, POOL, UPDATE, Checkpoint
+from omega.apps.data.model import ASIDE, BACKUP, DISPLACED, DUMP, INCOMING, NODE, POOL, UPDATE, Checkpoint
 from omega.apps.data.writers import Writers
 from omega.apps.model import naming
 from omega.apps.model.trees import Tree
@@ -74,7 +74,10 @@ def describe_kept(app: App, release: float) -> list[str]:
 def create(app: App, kind: str, reason: str, trees: list[Tree], version: str = "", release: float = 0.0) -> Checkpoint:
     """Record a checkpoint that has no data yet. The arguments are its fields."""
     draft = replace(_draft(app, kind, reason, trees), version=version, release=release)
-    return _create_folders(draft) if kind == ASIDE else write(draft)
+    if kind != ASIDE:
+        return write(draft)
+    # The command that loads a dump may empty the database's disk.
+    return _create_folders(draft, [tree.path for tree in trees] if reason == DUMP else ())
 
 
 def _draft(app: App, kind: str, reason: str, trees: list[Tree]) -> Checkpoint:
@@ -193,7 +196,7 @@ def open_incoming(name: str, trees: list[Tree], origin: str, created: float = 0.
                 with contextlib.suppress(Failure):  # its disk is absent
                     delete(app, earlier)
         incoming = incoming or write(replace(create(app, ASIDE, INCOMING, trees), origin=origin, created=created))
-        _require_disks(app, incoming)
+        require_disks(app, incoming)
         for tree in trees:
             aside.require_no_link(incoming.place_of(tree.path))
             os.makedirs(incoming.folders[tree.path], 0o700, exist_ok=True)
@@ -268,7 +271,7 @@ def count_files(checkpoint: Checkpoint) -> dict[str, int]:
 
 def current_trees(app: App, checkpoint: Checkpoint) -> list[Tree]:
     """Return a checkpoint's trees without the disks and the writers that have come into them since."""
-    _require_disks(app, checkpoint)
+    require_disks(app, checkpoint)
     others = scope.foreign_claims(app.name)
     for tree in checkpoint.trees:
         aside.require_no_link(tree.path)
@@ -279,7 +282,8 @@ def current_trees(app: App, checkpoint: Checkpoint) -> list[Tree]:
     return [tree.without([*(claim.path for claim in others), *mounts.known("1")]) for tree in checkpoint.trees]
 
 
-def _require_disks(app: App, checkpoint: Checkpoint) -> None:
+def require_disks(app: App, checkpoint: Checkpoint) -> None:
+    """Raise Failure unless the trees of a checkpoint are on the disks that they were on."""
     # The app's folder becomes a mount of the pool when replication is switched on.
     recorded = set(checkpoint.mount_points) - {scope.folder_of(app.name)}
     mounted = mounts.known("1").keys() - {scope.folder_of(app.name)}
@@ -308,9 +312,14 @@ def delete_drafts(app: App) -> None:
             delete(app, draft)
 
 
+def is_changing(name: str) -> bool:
+    """Return whether the data of an app, or of the NODE, has a journal. It may still need any checkpoint."""
+    return bool(glob.glob(f"{layout.RESTORE_JOURNALS}/*.json") if name == NODE else journal.phase(name))
+
+
 def prune(app: App) -> None:
     """Unless a release is unfinished, delete the drafts and the empty checkpoints, and upload the pending ones."""
-    if journal.phase(app.name):
+    if is_changing(app.name):
         return
     for checkpoint in _read(app.name):
         is_unused = is_empty(checkpoint) and checkpoint.reason != INCOMING
@@ -325,7 +334,7 @@ def expire() -> None:
     """Delete the checkpoints of all apps that have expired. A full disk is no reason: `status` tells the owner."""
     for app in map(App, apps()):
         with contextlib.suppress(Failure, OSError), app.locked(wait=False):
-            if journal.phase(app.name):
+            if is_changing(app.name):
                 continue
             prune(app)
             for checkpoint in read_all(app.name):
@@ -337,7 +346,7 @@ def delete(app: App, checkpoint: Checkpoint) -> None:
     """Delete a checkpoint or a draft."""
     if checkpoint.kind == ASIDE:
         on_disks = [tree for tree in checkpoint.trees if _is_on_other_disk(checkpoint.folders[tree.path])]
-        _require_disks(app, replace(checkpoint, trees=on_disks))
+        require_disks(app, replace(checkpoint, trees=on_disks))
         if checkpoint.version and len(set(checkpoint.folders.values())) > 1:  # a power cut may leave one of them
             write(replace(checkpoint, version=""))
     _backend(app, checkpoint).delete(checkpoint)

@@ -14,7 +14,7 @@ from omega.apps.model.version import AppVersion
 from omega.apps.records.placement_history import AppBackup, newest_backup
 from omega.backup import history, settings
 from omega.backup.app_catalog import AppCatalog
-from omega.backup.restore import app_copy, app_data, file, node, saved_media, staging, volume
+from omega.backup.restore import app_copy, app_data, file, node, saved_media, staging, undo, volume
 from omega.backup.restore import transfer as transfers
 from omega.backup.restore.common import RestoreOptions
 from omega.board.docker import engine
@@ -106,6 +106,14 @@ class CopyReport:
     caveats: list[str]
 
 
+@dataclass(frozen=True)
+class UndoReport:
+    """The steps of `undo_restore`, and the services whose tasks Swarm has not replaced."""
+
+    actions: list[str]
+    stopped: list[Name]
+
+
 # -- on the node that gets the data ------------------------------------------------------------------------
 
 
@@ -148,6 +156,13 @@ def restore_node(request: RestoreRequest) -> Report:
             request.skip,
             request.allowed,
         ).run()
+
+
+def undo_restore(checkpoint_id: str, dry_run: bool) -> UndoReport:
+    """Bring back the files or volumes that a restore has replaced outside the apps."""
+    with open_engine() as client:
+        report = undo.undo(client, checkpoint_id, dry_run, settings.BackupDirs())
+    return UndoReport(report.actions, report.stopped)
 
 
 def stage(

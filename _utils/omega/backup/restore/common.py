@@ -6,6 +6,7 @@ from collections.abc import Callable
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
+from omega.apps.data.model import Checkpoint
 from omega.backup.progress import Progress
 from omega.backup.settings import BackupDirs
 
@@ -32,12 +33,18 @@ class RestoreReport:
     dry_run: bool
     files: int = 0
     bytes: int = 0
-    kept: str = ""
+    kept: str = ""  # where the replaced data is
     in_use: list[str] = field(default_factory=list)
     hint: str = ""  # the next step if the restore is refused because of `in_use`
     stopped: list[str] = field(default_factory=list)  # services whose tasks swarm did not restart
     actions: list[str] = field(default_factory=list)
     seconds: float = 0.0
+
+    def add_kept(self, checkpoint: Checkpoint | None, path: str) -> None:
+        """Name the checkpoint that has the former data of a path, if there was any."""
+        if checkpoint:
+            self.kept = checkpoint.place_of(path)
+            self.actions.append(f"kept {checkpoint.describe()}")
 
     def as_dict(self) -> dict[str, Any]:
         """Return the report as JSON-serializable data."""

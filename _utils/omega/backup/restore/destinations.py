@@ -12,12 +12,14 @@ import stat
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
+from omega.apps.data.model import NODE
+from omega.apps.model import naming
 from omega.apps.model.trees import Tree, is_directory, outermost
 from omega.backup.facts import installed_versions, paths_below, real_claims
 from omega.backup.groups import MASTER_PATHS, NODE_PATHS, is_system_location
-from omega.backup.restore import swap
+from omega.backup.restore.equality import identical
 from omega.repository.errors import RestoreError
-from omega.system import files, process
+from omega.system import files, mounts, process
 from omega.system.service_data import DISPOSABLE, belongs_to_docker, within
 
 INACTIVE_SUFFIX = ".from-backup"
@@ -85,7 +87,7 @@ class Destinations:
         """
         location = resolve_parent(target)
         names = [os.path.relpath(path, location) for path in paths_below(location, self._reserved())]
-        if not names or swap.identical(restored, target):
+        if not names or identical(restored, target):
             return [], []
         if os.path.islink(target) or not is_directory(restored):
             cause = "is a directory in only one of the backup and this node, and holds the node's own files"
@@ -95,11 +97,11 @@ class Destinations:
             entry = _first_non_directory(restored, name)
             saved = os.path.join(restored, entry)
             current = os.path.join(target, entry)
-            if os.path.lexists(saved) and not swap.identical(saved, current):
+            if os.path.lexists(saved) and not identical(saved, current):
                 files.remove_tree(saved + INACTIVE_SUFFIX)
                 os.rename(saved, saved + INACTIVE_SUFFIX)
                 actions.append(f"restore {current} as {current}{INACTIVE_SUFFIX}: review it before you use it")
-        return actions, swap.existing_paths(target, names)
+        return actions, existing_paths(target, names)
 
     def _is_permitted(self, path: str) -> bool:
         return not is_system_location(path) or self._is_named(path)
@@ -110,7 +112,8 @@ class Destinations:
     def _reserved(self) -> set[str]:
         homes = [user.pw_dir for user in pwd.getpwall() if user.pw_uid == 0 or user.pw_uid >= _FIRST_USER_ID]
         paths = {os.path.join(home, name) for home in homes for name in _LOGIN_FILES}
-        paths |= {*_RESERVED_PATHS, self.docker_root} - {""}
+        # A forged record of kept data would let `kept restore` write anywhere.
+        paths |= {*_RESERVED_PATHS, naming.kept_of(NODE), self.docker_root} - {""}
         # A symlink on the way to a reserved path must not be replaced either.
         resolved_homes = {os.path.join(resolve_parent(home), name) for home in homes for name in _LOGIN_FILES}
         return paths | resolved_homes | {os.path.realpath(path) for path in paths}
@@ -135,6 +138,23 @@ def refuse_app_data(target: Tree, volume: str = "") -> None:
                 app = version.name
                 hint = f"rpiomega restore app {app}; for a library or single files: rpiomega restore file {app}:PATH"
                 raise RestoreError("app_data", f"the app {app} has data in {path}", hint, volume or target.path)
+
+
+def refuse_mounts(target: str) -> None:
+    """Raise RestoreError (mounted) if renaming `target` would move a mounted file system."""
+    hint = "restore the files to another directory with `rpiomega restore file --to`"
+    # os.path.ismount does not detect a bind mount from the same file system.
+    if os.path.realpath(target) in mounts.known():
+        raise RestoreError("mounted", "cannot replace a mount point", hint, target)
+    if inside := mounts.inside(target):
+        cause = f"contains the mount point {inside[0]}, which would be moved along with the current files"
+        raise RestoreError("mounted", cause, hint, target)
+
+
+def existing_paths(target: str, names: Iterable[str]) -> list[str]:
+    """Return the paths of the relative `names` that exist below the directory `target`."""
+    paths = () if os.path.islink(target) else (os.path.join(target, name) for name in names)
+    return [path for path in paths if os.path.lexists(path)]
 
 
 def copy_reserved(target: str, restored: str, reserved: Iterable[str]) -> None:

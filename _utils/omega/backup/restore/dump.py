@@ -11,7 +11,6 @@ import os
 import socket
 import tempfile
 import threading
-import time
 from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
@@ -21,10 +20,9 @@ from omega.backup.restore import fetch, standalone
 from omega.backup.restore.destinations import Destinations
 from omega.backup.settings import BackupDirs
 from omega.board.docker.engine import api_errors
-from omega.repository import catalog
 from omega.repository.errors import ResticError, RestoreError
 from omega.repository.restic import Repository
-from omega.system import dockerd, files, service_data
+from omega.system import dockerd, files
 from omega.system.polling import until, until_clear
 
 if TYPE_CHECKING:
@@ -61,12 +59,6 @@ def restore_command(manifest: dict[str, Any], container: Container | None) -> st
         )
         raise RestoreError("not_restored", f"the backup is a dump, but the service has no {LABEL} label", hint)
     return str(command)
-
-
-def safety_dump_path(dirs: BackupDirs, name: str) -> str:
-    """Return an unused path for the dump of the current database, taken before volume `name` is restored."""
-    file = f"{service_data.slug(name)}.before-restore-{catalog.file_timestamp(time.time())}"
-    return files.free_name(os.path.join(dirs.replaced, file), ".dump")
 
 
 @contextlib.contextmanager

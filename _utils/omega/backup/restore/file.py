@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import glob
 import os
 import time
 from typing import TYPE_CHECKING, Any
@@ -15,9 +14,17 @@ from omega.backup import history, state
 from omega.backup.facts import mount_name
 from omega.backup.groups import STAGING
 from omega.backup.lock import run_lock
-from omega.backup.restore import fetch, seed, ssh_keys, swap
+from omega.backup.restore import fetch, replacement, seed, ssh_keys
 from omega.backup.restore.common import RestoreOptions, RestoreReport, progress_callback
-from omega.backup.restore.destinations import Destinations, refuse_app_data, remove_privileges, resolve_parent
+from omega.backup.restore.destinations import (
+    Destinations,
+    existing_paths,
+    refuse_app_data,
+    refuse_mounts,
+    remove_privileges,
+    resolve_parent,
+)
+from omega.backup.restore.equality import identical
 from omega.backup.settings import BackupDirs
 from omega.board.docker.engine import api_errors
 from omega.repository import catalog
@@ -44,7 +51,7 @@ def restore_file(
 ) -> RestoreReport:
     """Restore a file or directory.
 
-    If the current version differs, it is kept as NAME.before-restore-DATE. The current
+    If the current version differs, it becomes an entry of `rpiomega kept ls`. The current
     `authorized_keys` lines are merged into the restored files. Privileges are removed; see `remove_privileges`.
 
     :param path: absolute path at the time of the backup
@@ -72,41 +79,33 @@ def restore_file(
     )
     if os.path.exists(folder) and not os.path.isdir(folder):
         raise RestoreError("bad_request", f"{folder} is not a directory", "pass a directory to --to", path)
-    swap.refuse_mounts(target)
+    refuse_mounts(target)
     refuse_app_data(Tree(resolve_parent(target), catalog.excluded_below(snapshot, path)))
     if client:
-        _refuse_in_use(client, target, swap.existing_paths(target, catalog.excluded_below(snapshot, path)))
+        _refuse_in_use(client, target, existing_paths(target, catalog.excluded_below(snapshot, path)))
     fetch.require_space(folder, size["bytes"], path)
-    if os.path.lexists(target):
-        report.kept = swap.kept_path(target, catalog.file_timestamp(time.time()))
     report.actions = _file_actions(report, folder)
+    if os.path.lexists(target):
+        report.actions.append(f"keep {target} if it differs, for `rpiomega kept ls`")
     if options.dry_run:
         return report
-    with run_lock(dirs), disk_errors(path):
+    with disk_errors(path), replacement.transaction(client, dirs) as recovery:
         os.makedirs(folder, exist_ok=True)
-        if os.path.lexists(target) and not report.kept:  # created while this restore waited for the lock
-            report.kept = swap.kept_path(target, catalog.file_timestamp(time.time()))
-        staging = swap.clear_staging(target)
-        try:
-            restored_path = fetch.restore_into(
-                repository, snapshot, path, staging, progress_callback(dirs, path, size["bytes"])
-            )
-            if not to and (risk := ssh_keys.lockout_risk(target, restored_path)):
-                raise RestoreError(
-                    "link", risk, f"{target} was not changed; mount or restore the link target first", path
-                )
-            notes = remove_privileges(restored_path)
-            preserved = swap.existing_paths(target, catalog.excluded_below(snapshot, path))
-            notes += [f"skip {item}: excluded from this snapshot" for item in preserved]
-            if destinations:
-                renamed, reserved = destinations.protect(target, restored_path)
-                notes = notes + renamed
-                preserved = preserved + reserved
-            if not to:
-                notes += ssh_keys.merge(target, restored_path)
-            _move_into_place(restored_path, report, preserved, notes, dirs)
-        finally:
-            files.remove_tree(staging)
+        progress = progress_callback(dirs, path, size["bytes"])
+        restored_path = fetch.restore_into(repository, snapshot, path, replacement.open_staging(target), progress)
+        if not to and (risk := ssh_keys.lockout_risk(target, restored_path)):
+            raise RestoreError("link", risk, f"{target} was not changed; mount or restore the link target first", path)
+        report.actions += remove_privileges(restored_path)
+        preserved = existing_paths(target, catalog.excluded_below(snapshot, path))
+        report.actions += [f"skip {item}: excluded from this snapshot" for item in preserved]
+        if destinations:
+            renamed, reserved = destinations.protect(target, restored_path)
+            report.actions += renamed
+            preserved += reserved
+        if not to:
+            report.actions += ssh_keys.merge(target, restored_path)
+        _install(restored_path, Tree(target).without(preserved), report, dirs)
+        report.actions = recovery + report.actions
         if not to:
             state.clear_restore_failure(dirs.state_file, path)
     report.seconds = round(time.monotonic() - start, 1)
@@ -181,7 +180,7 @@ def _transferred_path(repository: Repository, ids: tuple[str, ...], path: str) -
 def _require_replaceable(access: file_access.MountAccess) -> None:
     try:
         with access.open() as entry:
-            is_open = entry.kind() != LINK and _is_open(access.path)
+            is_open = entry.kind() != LINK and file_access.is_open([access.path])
     except FileNotFoundError as error:
         raise RestoreError("bad_request", "does not exist", "restore this whole directory", error.filename) from None
     if is_open:
@@ -189,26 +188,14 @@ def _require_replaceable(access: file_access.MountAccess) -> None:
         raise RestoreError("in_use", "a running program has it open", hint, access.path)
 
 
-def _move_into_place(
-    restored_path: str, report: RestoreReport, preserved: list[str], notes: list[str], dirs: BackupDirs
-) -> None:
-    """Replace the report's target, except the paths `preserved`. Report the `notes`, unless nothing differs."""
-    target = report.target
-    if preserved and os.path.isdir(restored_path) and not os.path.islink(restored_path):
-        # For example a service's bind mount inside a home directory: it is in use and has its own snapshot.
-        swap.register(report.kept, dirs)
-        swap.apply_renames(swap.plan_renames(restored_path, target, report.kept, preserved))
-        if not os.path.lexists(report.kept):
-            report.kept = ""
-        report.actions += notes
-    elif report.kept and swap.identical(restored_path, target):
-        report.kept = ""
-        report.actions = [f"skip {target}: matches the backup"]
-    else:
-        if report.kept:
-            swap.register(report.kept, dirs)
-        swap.into_place(restored_path, target, report.kept or None)
-        report.actions += notes
+def _install(restored_path: str, tree: Tree, report: RestoreReport, dirs: BackupDirs) -> None:
+    if identical(restored_path, tree.path):
+        report.actions = [f"skip {tree.path}: matches the backup"]
+        return
+    os.sync()
+    path = resolve_parent(tree.path)
+    source = replacement.Source(restored_path, Tree(path, tree.excluded))
+    report.add_kept(replacement.install(None, [source], {}, dirs), path)
 
 
 def _refuse_in_use(client: DockerClient, target: str, preserved: list[str]) -> None:
@@ -224,24 +211,12 @@ def _refuse_in_use(client: DockerClient, target: str, preserved: list[str]) -> N
         for mount in (item for item in container.get("Mounts") or () if item.get("Source")):
             source = os.path.realpath(mount["Source"])
             mounted = within(source, real) and not any(within(source, item) for item in untouched)
-            if mounted or mount.get("RW") and within(real, source) and not is_system_path(source) and _is_open(real):
+            is_reachable = mount.get("RW") and within(real, source) and not is_system_path(source)
+            if mounted or is_reachable and file_access.is_open([real]):
                 hint = "stop the container, or use --to FOLDER"
                 if mount.get("RW"):
                     hint += f", or run `rpiomega restore volume {mount_name(mount)} --force`"
                 raise RestoreError("in_use", f"used by container {container['Names'][0].lstrip('/')}", hint, target)
-
-
-def _is_open(target: str) -> bool:
-    """Return whether any process has this file, or a file below this directory, open."""
-    opened = set()
-    for descriptor in glob.iglob("/proc/[0-9]*/fd/*"):
-        with contextlib.suppress(OSError):
-            opened.add(os.stat(descriptor)[1:3])  # compare inode and device: paths differ inside a container
-    for path in [target, *(os.path.join(folder, name) for folder, _, names in os.walk(target) for name in names)]:
-        with contextlib.suppress(OSError):
-            if os.lstat(path)[1:3] in opened:
-                return True
-    return False
 
 
 def _find_path(
@@ -271,9 +246,6 @@ def _find_path(
 
 def _file_actions(report: RestoreReport, folder: str) -> list[str]:
     actions = [] if os.path.isdir(folder) else [f"create directory {folder}"]
-    if report.kept:
-        condition = ", if it differs" if report.dry_run else ""
-        actions.append(f"keep {report.target} as {report.kept}{condition}")
     size = f"{report.files} {'entry' if report.files == 1 else 'entries'}, {report.bytes} bytes"
     actions.append(f"restore {report.target} ({size}) from the snapshot of {catalog.format_time(report.time)}")
     return actions

@@ -11,10 +11,12 @@ import time
 from collections.abc import Iterable, Mapping
 from typing import Any
 
+from omega.apps.data import aside
 from omega.apps.records import record_store
 from omega.backup import history
+from omega.backup.groups import KEPT, STAGING
 from omega.backup.lock import run_lock
-from omega.backup.restore import fetch, swap
+from omega.backup.restore import fetch
 from omega.backup.restore.common import RestoreOptions, progress_callback
 from omega.backup.settings import BackupDirs
 from omega.board.docker.service import DockerUnit
@@ -126,7 +128,8 @@ class SwarmRestore:
             return report
         fetch.require_space(local.data_root, size["bytes"], "swarm")
         with run_lock(self.dirs), disk_errors("swarm"):
-            staging = swap.clear_staging(target)
+            staging = os.path.join(os.path.realpath(local.data_root), STAGING)
+            files.remove_tree(staging)
             try:
                 restored = fetch.restore_into(
                     history.source(snapshot),
@@ -138,7 +141,7 @@ class SwarmRestore:
                 if autolocked(staging):  # `force-new-cluster` fails on such a manager (moby#36852)
                     hint = f"choose a backup from before autolock was turned on with --at, or {_NEW_SWARM_HINT}"
                     raise RestoreError("not_restored", "the swarm in the backup is autolocked", hint, "swarm")
-                report["kept"] = self._swap_state(restored, target)
+                report["kept"] = self._swap_state(restored, os.path.realpath(target))
             finally:
                 files.remove_tree(staging)
         return report
@@ -147,13 +150,15 @@ class SwarmRestore:
         """Swap in the restored state while Docker is stopped. Return the path of the previous state, or ""."""
         self._raise_if(self.service.stop())
         try:
-            has_state = os.path.isdir(target) and os.listdir(target)
-            kept = swap.kept_path(target, catalog.file_timestamp(time.time())) if has_state else ""
-            swap.into_place(restored, target, kept or None)
+            if os.path.isdir(target) and not os.listdir(target):
+                os.rmdir(target)
+            kept = files.free_name(f"{target}{KEPT}{catalog.file_timestamp(time.time())}")
+            aside.swap(restored, target, kept)
+            files.sync_folder(os.path.dirname(target))
         finally:
             self.engine.close()
             self._raise_if(self.service.restart())
-        return kept
+        return kept if os.path.exists(kept) else ""
 
     @staticmethod
     def _raise_if(problem: str | None) -> None:
