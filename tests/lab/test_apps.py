@@ -400,8 +400,10 @@ def test_a_restore_rewinds_neither_a_library_nor_a_neighbour_and_keeps_what_it_r
     cluster.must("restore", "app", "films", "--yes")
     cluster.must("restore", "file", f"{NODE}:/home/word", "--yes")
     assert cluster.on(NODE, f"cat {paths}").split() == ["first", "second", "second", "first"]
-    kept = {item["app"]: item["path"] for item in json.loads(cluster.must("kept", "ls", "--json"))}
-    assert cluster.on(NODE, f"cat {kept['films']}/srv/home/word {kept[NODE]}").split() == ["second"] * 2
+    kept = {item["app"]: item for item in json.loads(cluster.must("kept", "ls", "--json"))}
+    assert cluster.on(NODE, f"cat {kept['films']['path']}/srv/home/word").split() == ["second"]
+    cluster.must("kept", "restore", NODE, kept[NODE]["name"], "--yes")
+    assert cluster.on(NODE, "cat /home/word").split() == ["second"]
 
 
 def test_an_app_stays_on_its_source_after_a_power_cut_at_either_end_of_a_move(cluster, two_paths):
