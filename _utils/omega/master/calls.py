@@ -42,12 +42,7 @@ def rotate_consul(rebuild: bool, compromised: bool = True) -> None:
 def leave_cluster() -> None:
     """Leave Consul, stop waiting for the clock at boot, and disable the backups. Their repository is kept."""
     removal.leave_consul(client.connect(token=consul_agent.own_token()), consul_agent.CONTAINER)
-    _, waits = removal.leave_clock()
-    for name in waits:
-        systemctl.run("disable", name)
-    for name in removal.backup_units():
-        systemctl.run("stop", name)
-        systemctl.run("disable", name)
+    removal.leave_clock()
     removal.leave_backup()
     systemctl.daemon_reload()
 

@@ -17,7 +17,7 @@ from omega.board.site import nodes as site_nodes
 from omega.cluster.consul import acl, policies, servers, transfer
 from omega.cluster.consul import client as consul_client
 from omega.cluster.consul.client import Client, ConsulError
-from omega.system import consul_agent, files, layout, quorum
+from omega.system import consul_agent, files, layout, quorum, systemctl
 from omega.system import pillar as salt_pillar
 from omega.system.polling import until_clear
 
@@ -247,36 +247,24 @@ def leave_consul(client: Client, container: str, base_url: str = engine.SOCKET, 
     return "left Consul, agent removed"
 
 
-def leave_clock(units: str = UNITS) -> tuple[list[str], list[str]]:
-    """
-    Remove the drop-ins that make this node's boot and Docker Engine wait for a synchronised clock.
-
-    :return: (the removed paths, the services to disable, because without its drop-in such a wait has no timeout)
-    """
-    waits = _unit_files(units, *CLOCK_DROP_INS)
-    paths = [*_unit_files(units, "docker.service.d/rpiomega-clock.conf"), *waits]
-    for path in paths:
+def leave_clock(units: str = UNITS) -> None:
+    """Remove the drop-ins that make this node's boot and Docker Engine wait for a synchronised clock."""
+    for path in _unit_files(units, *CLOCK_DROP_INS):
+        # Without its drop-in, such a wait has no timeout.
+        systemctl.run("disable", os.path.basename(os.path.dirname(path)).removesuffix(".d"))
         os.unlink(path)
-    return paths, [os.path.basename(os.path.dirname(path)).removesuffix(".service.d") for path in waits]
+    files.remove(f"{units}/docker.service.d/rpiomega-clock.conf")
 
 
-def backup_units(units: str = UNITS) -> list[str]:
-    """Return the names of this node's backup units, in the order in which to stop them."""
-    return [os.path.basename(path) for path in _unit_files(units, *BACKUP_UNITS)]
-
-
-def leave_backup(units: str = UNITS, folder: str = layout.BACKUP_CONFIG) -> list[str]:
-    """
-    Remove this node's stopped backup units and their credentials; return the removed paths.
-
-    The repository and the results of earlier runs are kept.
-    """
-    paths = _unit_files(units, *BACKUP_UNITS, "rpiomega-backup*.d")
-    for path in paths:
+def leave_backup(units: str = UNITS, folder: str = layout.BACKUP_CONFIG) -> None:
+    """Stop and remove this node's backup units and their credentials. The repository and the results are kept."""
+    for name in map(os.path.basename, _unit_files(units, *BACKUP_UNITS)):
+        systemctl.run("stop", name)
+        systemctl.run("disable", name)
+    for path in _unit_files(units, *BACKUP_UNITS, "rpiomega-backup*.d"):
         files.remove_tree(path)  # also a folder, in which `systemctl edit` keeps the owner's changes
     secrets = config_files.diff(folder, {}) if os.path.isdir(folder) else {}
     config_files.apply(folder, {}, secrets)
-    return [*paths, *secrets]
 
 
 def _unit_files(units: str, *patterns: str) -> list[str]:

@@ -287,7 +287,7 @@ class Rebuild:
                 manager.invoke(placement.move_label, naming.label_of(app), node_ids[name])
 
     def _apply(self) -> None:
-        """A failure is only reported. Its cure is `rpiomega apply`: another rebuild would undo the owner's repair."""
+        """A failure is only reported. Its hint is `rpiomega apply`: another rebuild would undo the owner's repair."""
         self.results = states.apply_highstate(self.session, self.names, exclude=_states_of(self._postponed))
         for run in self.results.values():
             self._recovery.record_unbuilt(run)

@@ -148,10 +148,10 @@ class Reset:
             elif name not in self.marked:
                 session.say(f"{name}: never bootstrapped, or already reset: left unchanged")
             else:
-                fate = "will be DELETED" if request.delete_data else "is kept"
+                outcome = "will be DELETED" if request.delete_data else "is kept"
                 data = self._remains[name].data
                 for path, text in data.items():
-                    session.say(f"{name}: {path} {fate}: {text}")
+                    session.say(f"{name}: {path} {outcome}: {text}")
         if request.delete_data and not self.marked:
             cause = "no data was deleted: a board without rpiomega's mark could be any machine"
             raise Refused("unmarked", cause, "delete the data by hand")

@@ -9,11 +9,13 @@ import tiny_image
 from consul_server import ConsulCluster, wait_voters
 
 from omega.board.docker import engine as docker_engine
+from omega.board.network import wireguard
 from omega.cluster.consul import acl, policies, servers
 from omega.cluster.consul import client as consul_client
 from omega.cluster.consul.client import ConsulError
 from omega.cluster.swarm.removal import SwarmRemains
 from omega.master import removal
+from omega.system import systemctl
 from omega.system.polling import until
 
 
@@ -79,6 +81,13 @@ def test_only_a_node_name_selects_secrets(cluster, tmp_path, name):
     assert all(path.exists() for path in kept)
 
 
+def test_a_remote_node_is_found_at_its_address_in_the_tunnel(cluster, tmp_path):
+    site = {"nodes": {"far": {"remote": {"host": "vps.example"}}}, "wireguard": {"network": "10.9.0.0/16"}}
+    wireguard.write_peer(str(tmp_path), "far", wireguard.TunnelPeer("A" * 43 + "=", "203.0.113.7"))
+    left = removal.gather_facts(cluster.leader().client(), site, "far", str(tmp_path))
+    assert (left.address, left.endpoint) == (wireguard.tunnel_address("far", "10.9.0.0/16"), "203.0.113.7")
+
+
 def peer(name, good=True):
     return servers.Server(name, "", True, False, good, 0)
 
@@ -133,18 +142,27 @@ def test_an_engine_that_fails_while_a_node_leaves_is_one_line(found):
     assert "container rpiomega-consul" in str(caught.value)
 
 
-def test_a_removed_node_waits_for_no_clock_sync_nor_does_one_without_a_timeout(tmp_path):
+@pytest.fixture
+def commands(monkeypatch):
+    """The arguments of each systemctl command, none of which is run."""
+    commands = []
+    monkeypatch.setattr(systemctl, "run", lambda *arguments: commands.append(arguments))
+    return commands
+
+
+def test_a_removed_node_waits_for_no_clock_sync_nor_does_one_without_a_timeout(tmp_path, commands):
     ours = [tmp_path / "docker.service.d/rpiomega-clock.conf", tmp_path / "chrony-wait.service.d/rpiomega.conf"]
     owners = tmp_path / "docker.service.d/override.conf"
     for path in [*ours, owners]:
         path.parent.mkdir(exist_ok=True)
         path.write_text("[Unit]\n")
-    assert removal.leave_clock(str(tmp_path)) == ([str(path) for path in ours], ["chrony-wait"])
+    for _ in range(2):
+        removal.leave_clock(str(tmp_path))
     assert [path for path in tmp_path.rglob("*") if path.is_file()] == [owners]
-    assert removal.leave_clock(str(tmp_path)) == ([], [])
+    assert commands == [("disable", "chrony-wait.service")]
 
 
-def test_a_removed_node_stops_backups_and_keeps_no_key(tmp_path):
+def test_a_removed_node_stops_backups_and_keeps_no_key(tmp_path, commands):
     units, folder = tmp_path / "units", tmp_path / "etc"
     ours = [units / f"rpiomega-backup{part}" for part in (".timer", ".service", "-drill.timer", "-drill.service")]
     edited = units / "rpiomega-backup.timer.d/override.conf"
@@ -154,14 +172,14 @@ def test_a_removed_node_stops_backups_and_keeps_no_key(tmp_path):
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text("x")
     timers, services = ([f"rpiomega-backup-drill.{kind}", f"rpiomega-backup.{kind}"] for kind in ("timer", "service"))
-    assert removal.backup_units(str(units)) == [*timers, *services]
-    removed = removal.leave_backup(str(units), str(folder))
-    assert sorted(path for path in removed if path != str(folder)) == sorted(map(str, [*ours, edited.parent, *secrets]))
+    removal.leave_backup(str(units), str(folder))
+    assert commands == [(verb, name) for name in [*timers, *services] for verb in ("stop", "disable")]
     assert sorted(path for path in tmp_path.rglob("*") if path.is_file()) == sorted(owners)
     removal.leave_backup(str(units), str(folder))
     (folder / "notes").unlink()
     removal.leave_backup(str(units), str(folder))
-    assert removal.leave_backup(str(units), str(folder)) == []
+    removal.leave_backup(str(units), str(folder))
+    assert not folder.exists()
 
 
 @pytest.mark.parametrize("function", ["swarm.removal", "swarm.drop"])

@@ -3,16 +3,19 @@
 import json
 import os
 import queue
+import subprocess
+import sys
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from systemd_node import TIMEOUT, SaltNode
 
-from omega.agent import rpc
+from omega.agent import rpc, salt_call
 from omega.agent.salt_call import JOBS, SaltRequest
 from omega.backup import calls
 from omega.system import job
 from rpiomega.errors import CallError, NodeError, Stopped
+from rpiomega.remote import agent
 from rpiomega.remote.node import Node
 from rpiomega.remote.states import apply_states
 
@@ -174,14 +177,14 @@ def test_a_job_that_a_reboot_has_ended_is_not_started_again(machine, connect, ba
 
 def test_a_listed_function_runs_in_salts_python_without_salt(machine, connect):
     node, _ = connect()
-    salt_call = machine.folder / "local/bin/salt-call"
-    hidden = salt_call.rename(machine.folder / "hidden")
+    program = machine.folder / "local/bin/salt-call"
+    hidden = program.rename(machine.folder / "hidden")
     try:
         assert node.invoke(calls.acknowledge_vanished) == 0
         with pytest.raises(CallError, match="settings.json") as caught:
             node.query(calls.read_backup_plan, [])
     finally:
-        hidden.rename(salt_call)
+        hidden.rename(program)
     assert caught.value.kind == "bad_request"
     assert machine.inside("ls", JOBS) == ""
 
@@ -192,6 +195,18 @@ def test_a_listed_function_that_crashes_logs_its_traceback(connect):
         node.query(calls.list_snapshots, 7)
     assert caught.value.kind == "crashed"
     assert any("Traceback" in event.get("text", "") for event in events.queue)
+
+
+def test_a_job_outlives_the_upload_of_an_agent_that_was_not_unpacked(tmp_path, monkeypatch):
+    upload, folder = tmp_path / "node.pyz", tmp_path / "job"
+    folder.mkdir()
+    upload.write_bytes(agent.zipapp())
+    monkeypatch.syspath_prepend(upload)
+    _, *arguments = salt_call._prepare_agent(folder)
+    upload.unlink()
+    request = json.dumps(rpc.to_json(SaltRequest(rpc.Request("os.getcwd", {}))))
+    subprocess.run([sys.executable, *arguments], input=request.encode(), env={job.FOLDER_VARIABLE: folder}, check=True)
+    assert "os.getcwd is not listed" in (folder / "events").read_text()
 
 
 def test_a_minion_without_the_formulas_modules_applies_states_as_a_state_job(machine, connect):
