@@ -20,9 +20,9 @@ from omega.apps.records import history
 from omega.apps.records.placement_history import AppBackup
 from omega.apps.records.record_store import AppRecord
 from omega.apps.run import control, preflight, release
+from omega.backup.restore.calls import BackupContents
 from omega.plans import backups, gate
 from omega.plans.attempt import Attempt, add_data, describe_fate
-from omega.plans.backups import BackupContents
 from omega.plans.base import Operation, Plan, Question
 from omega.plans.cluster import Cluster
 from omega.plans.deploy import describe_changes

@@ -7,11 +7,11 @@ from dataclasses import replace
 from typing import Any
 
 from omega.apps.records import in_progress
+from omega.backup.restore.calls import RestoreRequest
 from omega.system.service_data import within
 from rpiomega.apps import lock, records
 from rpiomega.backup import restore_call
 from rpiomega.backup.jobs import read_states
-from rpiomega.backup.restore_call import RestoreRequest
 from rpiomega.errors import BadInput, on_interrupt
 from rpiomega.remote.session import Session
 

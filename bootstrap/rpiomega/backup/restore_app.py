@@ -11,6 +11,7 @@ from omega.apps.model.permissions import Footprint
 from omega.apps.records import placement_history, record_store
 from omega.apps.records.placement_history import AppBackup
 from omega.apps.records.record_store import AppRecord
+from omega.backup.restore.calls import RestoreRequest
 from omega.plans import backups
 from omega.plans.restore import AppRestoreOptions, gather, plan_restore, prepare
 from omega.system import layout, rfc3339
@@ -19,7 +20,6 @@ from omega.system.service_data import bound_folder, is_system_path, within
 from rpiomega.apps import records
 from rpiomega.apps.app_files import DeployedApp
 from rpiomega.apps.cluster import SshCluster
-from rpiomega.backup.restore_call import RestoreRequest
 from rpiomega.remote.session import Session
 
 

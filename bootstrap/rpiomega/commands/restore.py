@@ -7,13 +7,13 @@ from typing import Any
 
 import click
 
+from omega.backup.restore.calls import RestoreRequest
 from omega.plans.restore import AppRestoreOptions
 from rpiomega.apps import app_files
 from rpiomega.apps.locations import AppPath
 from rpiomega.backup import restore as action
 from rpiomega.backup import restore_call
 from rpiomega.backup.restore_app import allowed_paths, data_of_other_nodes, restore_app, select_file_backup
-from rpiomega.backup.restore_call import RestoreRequest
 from rpiomega.commands import options
 from rpiomega.errors import ChecksFailed, NodesFailed
 from rpiomega.output import report

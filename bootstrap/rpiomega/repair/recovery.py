@@ -17,6 +17,7 @@ from omega.apps.model import built_images
 from omega.backup import backup_kit
 from omega.backup.backup_secrets import BackupKit
 from omega.backup.master_restore import MasterFile
+from omega.backup.restore.calls import RestoreRequest
 from omega.board.formula import site_tree
 from omega.cluster.services.service_states import wait_for_services
 from omega.system import consul_agent, layout
@@ -172,7 +173,7 @@ class Recovery:
         :raises BackupNotFound: no backup contains the component
         """
         others = {node.name: node.address for node in self.session.site.managers if node.name != row.name}
-        result = self._restore(row, restore_call.RestoreRequest(component, at=self.at, managers=others))
+        result = self._restore(row, RestoreRequest(component, at=self.at, managers=others))
         self.lost += [f"{item['name']}: {item['why']}; next: {item['hint']}" for item in result["left"]]
 
     def _has_data(self, name: str) -> bool:
@@ -199,7 +200,7 @@ class Recovery:
             raise NodeError(f"not restored: {', '.join(item['name'] for item in failed)}", self.failure_hint)
         self.lost += [f"{row.name}: {item['name']}: {item['why']}; next: {item['hint']}" for item in failed]
 
-    def _restore(self, row: Row, request: restore_call.RestoreRequest) -> dict[str, Any]:
+    def _restore(self, row: Row, request: RestoreRequest) -> dict[str, Any]:
         session = self.session
         try:
             result = restore_call.run(session, row, request)

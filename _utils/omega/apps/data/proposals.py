@@ -81,7 +81,7 @@ def for_backup(recorded: AppVersion, new: AppVersion, contents: list[Tree], medi
     Return the proposal for a version that starts on a backup.
 
     :param recorded: the master's version, for a node that has none. After an interrupted release they may differ
-    :param contents: like `media`, as in `plans.backups.BackupContents`
+    :param contents: like `media`, as in `restore.calls.BackupContents`
     """
     if unusable := requirements.unusable_mount(new):
         raise unusable

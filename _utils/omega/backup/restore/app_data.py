@@ -138,7 +138,7 @@ def read_contents(
 
 
 def trees_of(app: str, data: Sequence[SavedData]) -> list[Tree]:
-    """Return `omega.plans.backups.BackupContents.trees`."""
+    """Return `calls.BackupContents.trees`."""
     items = {item.path: item for item in data if item.has(item.path)}
     lacking = set()
     for item in items.values():

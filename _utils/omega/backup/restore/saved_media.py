@@ -18,7 +18,7 @@ from omega.system.mounts import mount_point
 
 
 def find(version: AppVersion, data: Sequence[SavedData]) -> list[str]:
-    """Return `omega.plans.backups.BackupContents.media`. Raise ResticError."""
+    """Return `calls.BackupContents.media`. Raise ResticError."""
     decided = {path for path, use in version.uses.items() if use in (ownership.OWN, ownership.LIBRARY)}
     decided |= {naming.folder_of(version.name), *ownership.labelled_uses(version), *version.read_only_paths()}
     paths = {*version.data_paths(), *(item.path for item in data)} - decided
