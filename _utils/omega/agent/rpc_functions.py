@@ -195,3 +195,9 @@ IN_SALT_PYTHON = (
     "omega.master.recovery.calls.restore_consul",
     "omega.master.recovery.calls.restore_swarm",
 )
+
+# The Salt function that runs when the job of a function has ended, also if it was killed.
+CLEANUP = {
+    f"omega.backup.restore.calls.{name}": "backup_restore.finish"
+    for name in ("restore_app_file", "restore_file", "restore_node", "restore_volume", "undo_restore")
+}

@@ -5,8 +5,6 @@ from __future__ import annotations
 import time
 from typing import Any
 
-from omega.agent import rpc
-from omega.agent.salt_call import SaltRequest
 from omega.backup.restore import calls
 from omega.backup.restore.calls import RestoreRequest
 from omega.cluster.services.service_states import RestartService
@@ -14,7 +12,7 @@ from omega.master.recovery import calls as cluster_calls
 from omega.system import rfc3339
 from rpiomega.errors import BadInput, CallError, NodeError
 from rpiomega.output.report import count, local, printable, size
-from rpiomega.remote import boundary, reach
+from rpiomega.remote import reach
 from rpiomega.remote.bulk import Row
 from rpiomega.remote.node import Node
 from rpiomega.remote.session import Session
@@ -114,17 +112,15 @@ def call(node: Node, request: RestoreRequest) -> dict[str, Any]:
 
     :raises BadInput, BackupNotFound, CallError: the restore failed
     """
-    function = FUNCTIONS[request.scope]
-    cleanup = "" if request.dry_run else "backup_restore.finish"
+    send = node.query if request.dry_run else node.invoke
     try:
-        report = node.run_job(SaltRequest(rpc.Request.of(function, request), local=True, detach=True, cleanup=cleanup))
+        return send(FUNCTIONS[request.scope], request)
     except CallError as error:
         if error.kind == "bad_request":
             raise BadInput(error.message, error.hint) from None
         if error.kind == "not_found":
             raise BackupNotFound(error.message, error.hint) from None
         raise
-    return dict(boundary.decode(rpc.result_type(function), report, function.__name__))
 
 
 def refusal(request: RestoreRequest, preview: dict[str, Any]) -> NodeError | None:

@@ -12,7 +12,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, overload
 from omega.agent import rpc
 from omega.agent.board import Board
 from omega.agent.call import Call
-from omega.agent.rpc_functions import IN_SALT_PYTHON
+from omega.agent.rpc_functions import CLEANUP, IN_SALT_PYTHON
 from omega.agent.salt_call import CallResult, SaltJob, SaltRequest
 from omega.agent.step import Step
 from omega.system import mask
@@ -117,7 +117,10 @@ class Node:
     def query(self, function: Callable[P, Result], /, *args: P.args, **kwargs: P.kwargs) -> Result: ...
 
     def query(self, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-        """Return the validated result of a listed function that changes nothing. Ctrl-C does not wait for it."""
+        """Return the validated result of a listed function that changes nothing. Ctrl-C does not wait for it.
+
+        A function of IN_SALT_PYTHON is detached, and raises CallError, as `call` describes.
+        """
         return self._result_of(Call.of(function, *args, **kwargs), read_only=True)
 
     @overload
@@ -129,10 +132,7 @@ class Node:
     def invoke(self, function: Callable[P, Result], /, *args: P.args, **kwargs: P.kwargs) -> Result: ...
 
     def invoke(self, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-        """Like `query`, for a function that makes changes or takes long. It does not get the board's lock.
-
-        A function of IN_SALT_PYTHON is detached, and raises CallError, as `call` describes.
-        """
+        """Like `query`, for a function that makes changes or takes long. It does not get the board's lock."""
         return self._result_of(replace(Call.of(function, *args, **kwargs), locks=False), read_only=False)
 
     def _result_of(self, call: Call[Any], read_only: bool) -> Any:
@@ -146,7 +146,9 @@ class Node:
         """Like `query` or `invoke`, but return the untrusted JSON value, which a `Cluster` validates."""
         if request.function in IN_SALT_PYTHON:
             timeout = READ_TIMEOUT if read_only else 0
-            return self.run_job(SaltRequest(request, local=True, detach=not read_only, timeout=timeout), read_only)
+            cleanup = "" if read_only else CLEANUP.get(request.function, "")
+            job = SaltRequest(request, local=True, detach=True, timeout=timeout, cleanup=cleanup)
+            return self.run_job(job, read_only)
         with self._attributed():
             return self._run([Call(request, locks=False)], read_only)[0]["data"]
 

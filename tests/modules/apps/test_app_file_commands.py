@@ -106,7 +106,7 @@ def test_restore_file_asks_the_apps_node_for_the_path_in_its_mount(site, app, mo
     """test_backup_restore_file.py has the restore itself."""
     calls = []
 
-    def run_job(node, request):
+    def run_job(node, request, read_only):
         calls.append((node.remote.name, rpc.find(request.call.function), rpc.decode_arguments(request.call)))
         return {"what": "log", "snapshot": "stand-in", "time": 0, "files": 1, "bytes": 1, "actions": []}
 

@@ -12,7 +12,7 @@ import pytest
 from simulated_apps import SimulatedCluster
 
 from omega.agent import rpc
-from omega.agent.rpc_functions import FUNCTIONS, IN_SALT_PYTHON
+from omega.agent.rpc_functions import CLEANUP, FUNCTIONS, IN_SALT_PYTHON
 from omega.apps.images import images
 from omega.plans.cluster import decode_answer
 from omega.system import job
@@ -72,6 +72,10 @@ def test_the_list_has_exactly_the_functions_that_are_sent_to_nodes():
     edits = [f'add "{name}",' for name in sorted(sent - LISTED)]
     edits += [f'remove "{name}",' for name in sorted(LISTED - sent)]
     assert not edits, "\n".join([f"in {LIST}:", *edits])
+
+
+def test_each_cleanup_belongs_to_a_listed_function():
+    assert CLEANUP.keys() <= set(IN_SALT_PYTHON)
 
 
 def annotations_of(subject):

@@ -211,7 +211,8 @@ def test_a_restore_is_detached_and_its_report_is_validated():
     request = restore_call.RestoreRequest("volume", name="db", force=True)
     assert restore_call.call(node, request) == report
     assert node.sent == [(restore_volume, {"request": vars(request)})]
-    assert node.options[0]["detach"]
+    restore_call.call(node, restore_call.RestoreRequest("volume", name="db", dry_run=True))
+    assert [(each["detach"], each["cleanup"]) for each in node.options] == [(True, "backup_restore.finish"), (True, "")]
     report["stopped"] = ["web; reboot"]
     with pytest.raises(NodeError, match="invalid answer"):
         restore_call.call(node, request)

@@ -112,7 +112,7 @@ def test_the_override_is_offered_only_to_a_survivor_without_a_quorum(call, tmp_p
 def test_json_is_the_only_output(call):
     done, (rebalance,) = call("rebalance", "--dry-run", "--json", rebalance=REBALANCED)
     assert (json.loads(done.stdout), done.stderr) == (REBALANCED, "")
-    assert (rebalance.arguments, rebalance.detach) == ({"all_services": False, "test": True, "timeout": 600}, False)
+    assert rebalance.arguments == {"all_services": False, "test": True, "timeout": 600}
 
 
 def test_a_refusal_is_printed_with_its_hint_and_names_the_node_once(call):
