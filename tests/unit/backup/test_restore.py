@@ -8,6 +8,7 @@ import shutil
 import subprocess
 import sys
 import time
+from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
@@ -207,7 +208,7 @@ def test_the_kind_of_a_failure_decides_the_error(kind, raised):
 
 def test_a_restore_is_detached_and_its_report_is_validated():
     report = {"what": "volume db", "snapshot": "abc", "time": 1.0, "files": 1, "bytes": 1, "actions": []}
-    node = FakeNode({restore_volume: report})
+    node = FakeNode({restore_volume: report}, SimpleNamespace(name="pi", is_worker=True))
     request = restore_call.RestoreRequest("volume", name="db", force=True)
     assert restore_call.call(node, request) == report
     assert node.sent == [(restore_volume, {"request": vars(request)})]
