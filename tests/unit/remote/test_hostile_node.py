@@ -154,24 +154,24 @@ def command(server, tmp_path):
     return run
 
 
-def state(**content):
-    return done({"now": 1e9, "configured": True, "state": content})
+def with_backup(facts, **state):
+    return [done({**facts, "backup": {"now": 1e9, "configured": True, "state": state}})]
 
 
 FAILED = json.dumps({"event": "failed", "step": "start", "message": ESCAPES, "hint": ESCAPES})
 LIES = {
-    "escapes in a result": [done({"b2": ESCAPES, "swarm": {"state": ESCAPES}}), state()],
+    "escapes in a result": with_backup({"b2": ESCAPES, "swarm": {"state": ESCAPES}}),
     "escapes in events": [json.dumps({"event": "log", "text": ESCAPES}), FAILED],
-    "an impossible date": [done({"b2": "5", "consul": {"error": "9999-99-99T99:99:99Z"}}), state()],
-    "a time out of range": [done({"b2": "5"}), state(success=10**18)],
-    "a group without a name": [done({"b2": "5"}), state(last={"groups": [{}]})],
-    "a record of another type": [done({"consul": {"record": {"cluster_id": [1]}}}), state()],
+    "an impossible date": with_backup({"b2": "5", "consul": {"error": "9999-99-99T99:99:99Z"}}),
+    "a time out of range": with_backup({"b2": "5"}, success=10**18),
+    "a group without a name": with_backup({"b2": "5"}, last={"groups": [{}]}),
+    "a record of another type": with_backup({"consul": {"record": {"cluster_id": [1]}}}),
 }
 
 
 @pytest.mark.parametrize("lines", LIES.values(), ids=LIES)
 def test_status_reports_the_master_whatever_a_worker_sends(command, answers, lines):
-    answers(MASTER, done({"b2": "5.0.7"}), state())
+    answers(MASTER, *with_backup({"b2": "5.0.7"}))
     answers(WORKER, *lines)
     result = command("status")
     assert (result.exit_code, "5.0.7" in result.output, "error w: " in result.output) == (1, True, True)
