@@ -20,7 +20,7 @@ _DOCKER_STORES = {
     "swarm": "swarmkit|cluster component",
     "network/files": "libnetwork|network controller",
     "volumes/metadata.db": "volume/service|volume store metadata",
-    "buildkit": "buildkit",
+    "buildkit": "buildkit|builder-next|^invalid database$",  # the last is all that it says of containerdmeta.db
     "image/*/repositories.json": "reference store",
 }
 NETWORK_STORE = "network/files"

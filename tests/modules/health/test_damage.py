@@ -23,7 +23,7 @@ STORES = {
     "network/files/local-kv.db": "network/files",
     "swarm/worker/tasks.db": "swarm",
     "volumes/metadata.db": "volumes/metadata.db",
-    "buildkit/cache.db": "buildkit",
+    "buildkit/containerdmeta.db": "buildkit",
 }
 
 

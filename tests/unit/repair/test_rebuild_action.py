@@ -396,6 +396,22 @@ def test_a_missing_address_is_no_damage_of_consul(log, is_damage):
     assert bool(damage.of_consul(log)) is is_damage
 
 
+BOLT_PANIC = "panic: invalid freelist page: 0\n\ngoroutine 1 [running]:\ngo.etcd.io/bbolt.Open()\n"
+
+
+@pytest.mark.parametrize(
+    ("log", "store"),
+    [
+        (f"{BOLT_PANIC}github.com/docker/docker/builder/builder-next.newController()", "buildkit"),
+        ("failed to open database file /var/lib/docker/buildkit/snapshots.db: invalid database", "buildkit"),
+        ("invalid database", "buildkit"),
+        ('level=fatal msg="Error starting cluster component: invalid character"', "swarm"),
+    ],
+)
+def test_the_error_or_the_stack_of_docker_names_its_damaged_store(log, store):
+    assert damage.of_docker(log).path == store
+
+
 @pytest.mark.parametrize(
     "log",
     [
