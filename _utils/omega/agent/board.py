@@ -1,4 +1,4 @@
-"""The board a job runs on: its files, facts and commands, and messages to the workstation."""
+"""The board a job runs on: its files and facts, and messages to the workstation."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ import threading
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from omega.agent.shell import Shell
 from omega.system import apt, dropin, files, job, process, systemctl
 from omega.system.errors import Cancelled, Failure
 from omega.system.polling import TimedOut, until, with_status
@@ -35,7 +34,6 @@ class Board:
         self.tell = tell or (lambda event, **values: None)
         self.cancelled = cancelled or threading.Event()
         self.acknowledged = threading.Event()  # set when the workstation has handled the event `result` or `barrier`
-        self.shell = Shell(self.log, self.cancelled)
         self.shared: dict[str, Any] = {}  # state shared by the steps of a job
         self.caller = job.Caller(
             report=lambda event: self.tell(**event),

@@ -26,9 +26,8 @@ from collections.abc import Iterator
 from typing import Any
 
 from omega.agent.board import Board
-from omega.agent.errors import Cancelled, StepError
 from omega.agent.step import Step
-from omega.system.errors import Failure
+from omega.system.errors import Cancelled, Failure
 from omega.system.job import called_by
 
 LOCK = "/run/rpiomega-bootstrap.lock"
@@ -130,7 +129,7 @@ def _serve(job: dict[str, Any], received: float) -> int:
             return _run(board, steps, dry_run)
     except ValueError as error:
         emit("failed", step="start", message=f"the job cannot be read: {error}", hint=BUG_HINT)
-    except StepError as error:
+    except Failure as error:
         emit("failed", step="start", message=error.message, hint=error.hint)
     except Cancelled:
         emit("cancelled", step="start")

@@ -9,7 +9,6 @@ from dataclasses import asdict, dataclass, field
 from typing import Any, Generic, TypeVar, cast, get_args
 
 from omega.agent.board import Board
-from omega.agent.errors import StepError
 from omega.system import schema
 from omega.system.errors import Failure
 
@@ -71,14 +70,14 @@ class Step(Generic[Result]):
         return Diff()
 
     def apply(self) -> None:
-        """Make the changes; raise StepError with cause and hint."""
+        """Make the changes; raise Failure with cause and hint."""
         raise NotImplementedError
 
     def verify(self) -> None:
-        """Check what is effective, not what was written; raise StepError if it is not as it should be."""
+        """Check what is effective, not what was written; raise Failure if it is not as it should be."""
         left = self.check()
         if left:
-            raise StepError(f"still differs after the change: {left.lines[0]}", "see this node's log")
+            raise Failure(f"still differs after the change: {left.lines[0]}", "see this node's log")
 
     def result(self) -> Result:
         """Return the step's answer to the workstation, also in a dry run. Never write anything."""

@@ -9,7 +9,6 @@ import time
 from dataclasses import dataclass, field
 from typing import Any
 
-from omega.agent.errors import StepError
 from omega.agent.step import Diff, Step
 from omega.backup import backup_kit
 from omega.backup.backup_kit import FOLDER
@@ -62,7 +61,7 @@ class BackupSecrets(Step[BackupSecretsResult]):
             self.board.path(os.path.dirname(FOLDER))
         ):  # otherwise `init` would create keys that cannot be stored
             cause = f"the master is not bootstrapped: {os.path.dirname(FOLDER)} does not exist"
-            raise StepError(cause, "run `rpiomega bootstrap` first")
+            raise Failure(cause, "run `rpiomega bootstrap` first")
         bucket = self.board.read(f"{FOLDER}/bucket.json")
         present = {name: self._key_id(name) for name in self._names() if self._read(name) is not None}
         record = self._record()
@@ -79,14 +78,14 @@ class BackupSecrets(Step[BackupSecretsResult]):
                 diff.add(f"record the key in {FOLDER}/{name} as {state or 'valid'}")
         for name, text in self.files.items():
             if not ALLOWED.fullmatch(name):
-                raise StepError(f"{name} is not an allowed file in {FOLDER}", "this is a defect of rpiomega")
+                raise Failure(f"{name} is not an allowed file in {FOLDER}", "this is a defect of rpiomega")
             old = self._read(name)
             if old is None:
                 diff.add(f"write {FOLDER}/{name}")
             elif old != text:
                 if name not in self.replace or self.replace[name] != self._key_id(name):
                     cause = f"{FOLDER}/{name} exists with different content"
-                    raise StepError(cause, f"compare it, then move it away: sudo mv {FOLDER}/{name} /root/")
+                    raise Failure(cause, f"compare it, then move it away: sudo mv {FOLDER}/{name} /root/")
                 diff.add(f"replace the key in {FOLDER}/{name}")
         return diff
 
@@ -108,17 +107,17 @@ class BackupSecrets(Step[BackupSecretsResult]):
         try:
             return GenerationRecord.load(self.board.path(FOLDER))
         except Failure as error:
-            raise StepError(error.message, error.hint) from None
+            raise Failure(error.message, error.hint) from None
 
     def _update_record(self) -> None:
         secrets = self.board.path(layout.SECRETS)
         phrase = self._read("recovery")
         if not phrase:
-            raise StepError(f"{FOLDER}/recovery is missing", backup_kit.INIT)
+            raise Failure(f"{FOLDER}/recovery is missing", backup_kit.INIT)
         # The Salt master updates the record under the same lock (omega.cluster.secrets.store).
         with open(f"{secrets}/.lock", "wb", opener=files.private) as lock:
             files.inherit_owner(lock.fileno(), secrets)
-            files.lock(lock, LOCK_TIMEOUT, StepError(f"{layout.SECRETS} is locked", "see `lslocks`"))
+            files.lock(lock, LOCK_TIMEOUT, Failure(f"{layout.SECRETS} is locked", "see `lslocks`"))
             record = self._record()
             for name, generation in self.generations.items():
                 record.advance(name, generation, phrase)
@@ -220,7 +219,7 @@ class BackupKit(Step[bool]):
 
     def verify(self) -> None:
         if backup_kit.mark(self.board)["hash"] != self.hash:
-            raise StepError(f"{backup_kit.MARK} was not written", "see this node's log")
+            raise Failure(f"{backup_kit.MARK} was not written", "see this node's log")
 
     def result(self) -> bool:
         return self.hash == backup_kit.digest(backup_kit.fields(self.board))
@@ -232,5 +231,5 @@ def _parse_bucket_file(text: str) -> dict[str, Any]:
     except ValueError:
         value = None
     if not isinstance(value, dict):
-        raise StepError(f"{FOLDER}/bucket.json is damaged", f"sudo mv {FOLDER}/bucket.json /root/")
+        raise Failure(f"{FOLDER}/bucket.json is damaged", f"sudo mv {FOLDER}/bucket.json /root/")
     return value

@@ -7,17 +7,17 @@ import secrets
 from dataclasses import dataclass
 
 from omega.agent.board import Board
-from omega.agent.errors import StepError
 from omega.agent.step import Diff, Step
 from omega.backup.backup_kit import FOLDER
 from omega.repository import backup_disk
 from omega.system import files
+from omega.system.errors import Failure
 
 
 def list_disk_repositories(disk: str, cluster: str) -> list[str]:
-    """Return the names of a cluster's repositories on the disk. Raise StepError if the disk is not mounted."""
+    """Return the names of a cluster's repositories on the disk. Raise Failure if the disk is not mounted."""
     if problem := backup_disk.mount_problem(disk):
-        raise StepError(problem, backup_disk.MOUNT_HINT)
+        raise Failure(problem, backup_disk.MOUNT_HINT)
     folder = backup_disk.folder(disk, cluster)
     return sorted(os.listdir(folder)) if os.path.isdir(folder) else []
 

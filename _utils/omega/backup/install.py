@@ -86,7 +86,7 @@ def gather_facts(program: str = PROGRAM, stamp: str = STAMP) -> InstallFacts:
     """Gather the facts of this node."""
     state = packages.query(["restic"])
     return InstallFacts(
-        architecture=apt.run("dpkg", "--print-architecture").stdout.strip(),
+        architecture=apt.architecture(),
         packaged=state["installed"].get("restic", ""),
         offered=max(state["offered"].get("restic", []), key=parse_version, default=""),
         stamp=_read_stamp(stamp),

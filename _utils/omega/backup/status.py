@@ -13,7 +13,6 @@ from dataclasses import dataclass, field
 from typing import Annotated, Any, Optional
 
 from omega.agent.board import Board
-from omega.agent.errors import StepError
 from omega.backup import backup_kit
 from omega.board import mark
 from omega.repository import backup_requests, disk_health, generations
@@ -21,6 +20,7 @@ from omega.repository.backup_requests import BackupRequest
 from omega.repository.backup_state import StateFile, invalid_keys
 from omega.repository.disk_health import DiskHealth
 from omega.system import dockerd, files, formats, layout, process
+from omega.system.errors import Failure
 from omega.system.schema import Keys, Timestamp
 
 STATE = f"{layout.BACKUP_STATE}/state.json"
@@ -191,14 +191,14 @@ def locked(board: Board) -> bool:
     return files.locked(board.path(LOCK))
 
 
-def unconfigured(board: Board) -> StepError:
+def unconfigured(board: Board) -> Failure:
     """Return the error for a node without the `backup` state, or a board that is not a node."""
     if not mark.of_board(board).node:
         hint = "run `rpiomega up`"
-        return StepError("this board is not a node of a cluster: it was reset, or is new", hint)
+        return Failure("this board is not a node of a cluster: it was reset, or is new", hint)
     name = (board.read("/etc/hostname") or "").strip() or "NODE"
     hint = f"rpiomega apply {name}, then run this again"
-    return StepError("the node has no backups yet: the state `backup` is not applied", hint)
+    return Failure("the node has no backups yet: the state `backup` is not applied", hint)
 
 
 def journal(board: Board, unit: str) -> str:
@@ -216,6 +216,6 @@ def kit(board: Board) -> KitState | None:
         return None
     try:
         mark = backup_kit.mark(board)
-    except StepError as error:
+    except Failure as error:
         return KitState(checked=0, stale=True, problem=str(error))
     return KitState(mark["checked"], mark["stale"])

@@ -9,7 +9,7 @@ from typing import Annotated
 from omega.agent.board import Board
 from omega.cluster import unmanaged
 from omega.cluster.unmanaged import Container
-from omega.system import consul_agent
+from omega.system import consul_agent, process
 from omega.system.schema import Matches
 
 # A shell script, because `rpiomega init` runs it too, and sends no agent. Once Salt is installed, a listening socket
@@ -64,7 +64,7 @@ def read_workload(board: Board) -> Workload:
     """Return what the owner runs on the board; nothing for a member of a cluster."""
     if not board.live or board.exists(consul_agent.CONFIG):
         return Workload()
-    return parse(board.shell.run(["sh", "-c", SCRIPT], timeout=90).output)
+    return parse(process.logged(["sh", "-c", SCRIPT], timeout=90).stdout)
 
 
 def start_containers(board: Board, containers: list[Container]) -> list[str]:

@@ -24,7 +24,7 @@ from omega.apps.run.replicas import UPGRADE_HINT, PoolState, ReplicaState, Repli
 from omega.replication import host, memory, pool, records, space
 from omega.replication.protocol import Timing
 from omega.replication.replica import Replica
-from omega.system import files, formats, layout, process, systemd
+from omega.system import files, formats, layout, process, sd_notify, systemctl
 from omega.system.errors import Failure
 
 MOUNT_POOL = "/usr/local/lib/rpiomega/pool.sh"
@@ -82,7 +82,7 @@ class Daemon:
 
     def shut_down(self) -> None:
         """If the node is shutting down, let each primary send its last writes. A mere restart changes nothing."""
-        if process.run(["systemctl", "is-system-running"], 10).stdout.strip() == "stopping":
+        if systemctl.is_shutting_down():
             threads = [threading.Thread(target=_attempt, args=[each.primary.shut_down]) for each in self._all()]
             for thread in threads:
                 thread.start()
@@ -281,7 +281,7 @@ def main() -> None:
     threading.Thread(target=server.daemon.start, daemon=True).start()
     threading.Thread(target=server.serve_forever, args=[3600], daemon=True).start()
     while not stop.is_set():
-        systemd.notify()
+        sd_notify.ready()
         stop.wait(WATCHDOG_INTERVAL)
     server.daemon.shut_down()
     requirements.register(requirements.REPLICATION, [])  # the owner may now unmount the pool's disk

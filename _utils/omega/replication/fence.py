@@ -18,7 +18,7 @@ import time
 
 from omega.apps.run import lease
 from omega.board.network import interface
-from omega.system import layout, systemd
+from omega.system import layout, sd_notify
 
 INTERVAL = 0.5  # seconds
 LOCK = "/run/rpiomega-fence.lock"  # held while `main` runs
@@ -132,7 +132,7 @@ def main() -> None:
             print(f"{app}: the lease has ended; killing its containers", flush=True)
             fenced.discard(app)
         fenced = {app for app in expired if app in fenced or fence(app)}
-        systemd.notify()
+        sd_notify.ready()
         time.sleep(INTERVAL)
 
 

@@ -30,6 +30,7 @@ from omega.repository.errors import (
 )
 from omega.repository.snapshots import validated
 from omega.system import files, layout
+from omega.system.process import run as run_program
 
 # With these settings, a backup of 922 MB in 8,153 files used 94 MB of memory instead of 168 MB.
 _ENVIRONMENT = {"GOGC": "20", "GOMAXPROCS": "1", "RESTIC_PROGRESS_FPS": "2", "LC_ALL": "C.UTF-8"}
@@ -315,9 +316,8 @@ def repository_id(repository: Repository) -> str:
     # `run` reads one JSON object from each line, but this command indents its output.
     command = [repository.program, "cat", "config", "--no-lock", "--no-cache"]
     try:
-        output = subprocess.run(command, env=_environment(repository), capture_output=True, timeout=300, check=True)
-        return str(json.loads(output.stdout)["id"])
-    except (subprocess.SubprocessError, ValueError, KeyError):
+        return str(json.loads(run_program(command, 300, env=_environment(repository)).stdout)["id"])
+    except (ValueError, KeyError):  # restic prints nothing if it fails
         raise ResticError("unreachable", f"cannot read the ID of {repository.url}", "try again") from None
 
 

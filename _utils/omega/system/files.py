@@ -143,7 +143,8 @@ def rewrite(path: str, text: str | bytes, mode: int | None = None, owner: tuple[
 def _set_attributes(handle: int, path: str, mode: int | None, owner: tuple[int, int] | None) -> None:
     with contextlib.suppress(FileNotFoundError):
         old = os.stat(path)
-        mode = old.st_mode & 0o7777 if mode is None else mode
+        if mode is None:
+            mode = old.st_mode & 0o7777
         owner = owner or (old.st_uid, old.st_gid)
     try:
         os.fchmod(handle, 0o644 if mode is None else mode)

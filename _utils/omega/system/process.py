@@ -153,7 +153,8 @@ def _execute(
 
 
 def _end(process: subprocess.Popen[bytes], is_group: bool) -> None:
-    for number in (signal.SIGTERM, signal.SIGKILL) if is_group else (signal.SIGKILL,):
+    signals = [signal.SIGTERM, signal.SIGKILL] if is_group else [signal.SIGKILL]
+    for number in signals:
         if process.poll() is None:
             with contextlib.suppress(ProcessLookupError, subprocess.TimeoutExpired):
                 os.kill(-process.pid if is_group else process.pid, number)

@@ -31,6 +31,11 @@ def is_booted() -> bool:
     return os.path.isdir("/run/systemd/system")
 
 
+def is_shutting_down() -> bool:
+    """Return whether systemd says within ten seconds that the node is shutting down."""
+    return process.run(["systemctl", "is-system-running"], 10).stdout.strip() == "stopping"
+
+
 def query(*arguments: str) -> process.Result:
     """Run a systemctl command that changes nothing, and return its Result. Times are printed in UTC."""
     # --timestamp=unix needs systemd 251.

@@ -10,9 +10,7 @@ import tiny_image
 from backup_repository import restore_fails
 from dockerds import missing
 
-from omega.agent import shell
 from omega.agent.board import Board
-from omega.agent.errors import StepError
 from omega.apps.data import store
 from omega.apps.data.model import NODE
 from omega.backup.restore import dump as dump_restore
@@ -22,6 +20,7 @@ from omega.backup.restore import volume as restore_volume
 from omega.backup.restore.common import RestoreOptions
 from omega.cluster.services.service_states import RestartService
 from omega.repository.errors import RestoreError
+from omega.system.errors import Failure
 from omega.system.polling import until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(bool(missing()), reason=missing())]
@@ -166,10 +165,10 @@ def test_a_service_that_restarts_on_failure_runs_again(node, daemon, monkeypatch
     until(lambda: not app.tasks(), 30)
     monkeypatch.setattr(restore_volume, "REPLACE_TIMEOUT", 1)
     assert restore(node, app.volume, force=True).stopped == [second.service.name]
-    monkeypatch.setitem(shell.ENVIRONMENT, "DOCKER_HOST", daemon.base_url)
+    monkeypatch.setenv("DOCKER_HOST", daemon.base_url)
     restart = RestartService(second.service.name, 300).on(Board())
     restart.apply()
     assert second.run("sh", "-c", COPY["rpiomega.backup.dump"]) == "saved"
     second.service.remove()
-    with pytest.raises(StepError):
+    with pytest.raises(Failure):
         restart.apply()

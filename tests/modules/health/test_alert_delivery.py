@@ -18,8 +18,6 @@ from alerts_minion import NODES, Minion, alertmanager_command
 
 from omega.agent.board import Board
 from omega.agent.call import Call
-from omega.agent.errors import StepError
-from omega.agent.shell import ShellResult
 from omega.apps.records import update_notices
 from omega.apps.run import replicas
 from omega.backup import status as backup_status
@@ -29,7 +27,8 @@ from omega.health.monitoring.alertmanager import active
 from omega.health.monitoring.alerts import deliver_test_alert
 from omega.health.monitoring.backup_alerts import BackupAlerts
 from omega.health.monitoring.settings import BackupAlertSettings, DeputySettings, MonitoringSettings
-from omega.system import dockerd, files, formats, local_api
+from omega.system import dockerd, files, formats, local_api, process
+from omega.system.errors import Failure
 from omega.system.polling import until
 
 SECRET = "s3cret-t0pic"
@@ -79,7 +78,7 @@ def alertmanager(tmp_path, machine_grains, monkeypatch):
         stack.callback(stack.enter_context(subprocess.Popen(command, stderr=sed.stdin)).terminate)
         until(lambda: local_api.request(f"http://{listen}", "GET", "/-/ready", 5), 30, retry_on=ConnectionError)
         board = Board()
-        monkeypatch.setattr(board.shell, "run", lambda _journalctl: ShellResult(0, log.read_text()))
+        monkeypatch.setattr(process, "logged", lambda _journalctl: process.Result(0, log.read_text()))
         return Call.of(deliver_test_alert, "omega", f"http://{listen}").on(board)
 
     with contextlib.ExitStack() as stack:
@@ -115,7 +114,7 @@ def test_a_notice_arrives_once_and_is_never_resolved(alertmanager, receiver, mon
 @pytest.mark.parametrize(("url", "response"), [("{}/wrong/x", "no such topic"), ("http://127.0.0.1:1", "refused")])
 def test_a_wrong_url_fails_with_the_response_and_without_the_url(alertmanager, receiver, url, response):
     secrets = {"ntfy": f"{url.format(receiver.url)}/{SECRET}?auth={SECRET}", "webhook": f"{receiver.url}/ok/webhook"}
-    with pytest.raises(StepError, match=f"^ntfy .*{response}") as raised:
+    with pytest.raises(Failure, match=f"^ntfy .*{response}") as raised:
         alertmanager({"alerts": {"ntfy": "a", "webhook": "b"}}, secrets).result()
     assert SECRET not in str(raised.value)
 

@@ -355,9 +355,10 @@ def test_uninterruptible_commands_continue_after_a_disconnect(tmp_path):
     """A package manager, or a boot loader's generator, that dies half-way leaves a mess."""
     program = (
         "import sys\nfrom omega.agent.board import Board\nfrom omega.agent.job import emit\n"
+        "from omega.system import job, process\n"
         "board = Board(log=lambda text: emit('log', text=text))\n"
         "lines = 'for i in 1 2 3; do echo $i; sleep 0.1; done; echo done >' + sys.argv[1]\n"
-        "board.shell.must(['sh', '-c', lines], 'x', finish=True)\n"
+        "with job.called_by(board.caller): process.must(['sh', '-c', lines], 'x', finish=True)\n"
     )
     reader, writer = os.pipe()
     os.close(reader)

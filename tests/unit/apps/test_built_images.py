@@ -19,7 +19,7 @@ from omega.cluster.secrets.store import Store
 from omega.master import removal
 from omega.stacks import built
 from omega.stacks.run import with_platforms
-from omega.system import layout
+from omega.system import layout, process
 from rpiomega.apps.project import context
 from rpiomega.errors import BadInput
 
@@ -141,9 +141,9 @@ def test_the_states_use_the_same_constants():
         assert defaults[key] == getattr(built_images, key.upper())
 
 
-def test_collection_keeps_the_running_the_previous_and_newer_images(tmp_path):
+def test_collection_keeps_the_running_the_previous_and_newer_images(tmp_path, monkeypatch):
     board = Board(str(tmp_path))
-    board.shell = mock.Mock()
+    monkeypatch.setattr(process, "logged", lambda *_, **__: process.Result(0))
     manifests = Path(board.path(REPOSITORIES), "shop/web/_manifests")
 
     def push(tag, time):

@@ -18,7 +18,6 @@ from fake_node import FakeNode
 from systemd_node import SITE, TIMEOUT, SaltNode
 
 from omega.agent.board import Board
-from omega.agent.shell import ShellResult
 from omega.backup import status as backup
 from omega.backup.lock import run_lock
 from omega.backup.restore.calls import restore_node, restore_volume
@@ -26,7 +25,7 @@ from omega.backup.restore.common import progress_callback
 from omega.backup.settings import BackupDirs
 from omega.repository import catalog
 from omega.repository.errors import RestoreError
-from omega.system import job, rfc3339
+from omega.system import job, process, rfc3339
 from rpiomega.backup import restore_call
 from rpiomega.commands import cli
 from rpiomega.errors import CallError, NodeError
@@ -256,7 +255,7 @@ def test_the_failure_cause_omits_generic_systemd_messages(tmp_path, monkeypatch)
         "Started x.service - Restore.\nno space\nx.service: Failed with result 'signal'.\nx.service: Consumed 2.9s CPU."
     )
     monkeypatch.setattr(board, "has", lambda name: True)
-    monkeypatch.setattr(board.shell, "run", lambda *_, **__: ShellResult(0, text))
+    monkeypatch.setattr(process, "logged", lambda *_, **__: process.Result(0, text))
     assert backup.journal(board, "x") == "x.service: Failed with result 'signal'."
 
 

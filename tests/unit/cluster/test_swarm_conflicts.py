@@ -4,9 +4,8 @@ from unittest import mock
 
 import pytest
 
-from omega.agent.errors import StepError
 from omega.cluster.services.service_states import RestartService
-from omega.system import swarm_conflicts
+from omega.system import process, swarm_conflicts
 from omega.system.errors import Failure
 
 CONFLICT = "Error response from daemon: rpc error: code = Unknown desc = update out of sequence"
@@ -25,8 +24,8 @@ def test_only_a_conflict_is_retried_and_not_forever(message, attempts):
     assert update.call_count == attempts
 
 
-def test_a_restart_survives_a_conflict():
-    board = mock.Mock()
-    board.shell.must.side_effect = [StepError(CONFLICT, ""), None]
-    RestartService("shop_web", 1).on(board).apply()
-    assert board.shell.must.call_count == 2
+def test_a_restart_survives_a_conflict(monkeypatch):
+    must = mock.Mock(side_effect=[Failure(CONFLICT), None])
+    monkeypatch.setattr(process, "must", must)
+    RestartService("shop_web", 1).on(mock.Mock()).apply()
+    assert must.call_count == 2

@@ -16,7 +16,6 @@ from click.testing import CliRunner
 from fake_node import FakeNode
 
 from omega.agent.board import Board
-from omega.agent.errors import StepError
 from omega.apps.model.naming import folder_of
 from omega.apps.model.state import ServiceState
 from omega.board import usage
@@ -25,6 +24,7 @@ from omega.health.facts.node import read_facts
 from omega.health.monitoring.history import History, PastAlert, read_metric_history
 from omega.repository.backup_requests import BackupRequest
 from omega.system import events, local_api, schema
+from omega.system.errors import Failure
 from rpiomega.commands import cli
 from rpiomega.errors import BadInput, NodeError
 from rpiomega.health import site_outline
@@ -427,7 +427,7 @@ def test_a_prometheus_that_does_not_respond_is_an_error_of_the_step(monkeypatch)
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         monkeypatch.setattr("omega.health.monitoring.prometheus.ADDRESS", f"http://127.0.0.1:{closed.getsockname()[1]}")
-        with pytest.raises(StepError):
+        with pytest.raises(Failure):
             read_metric_history(*gauges.HISTORY_QUERY)
 
 

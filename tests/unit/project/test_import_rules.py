@@ -35,6 +35,22 @@ RAW_SHELL = {
     # It describes a board that has no sudo or no Python.
     "health/bug_report/nodes.py",
 }
+# For each program, the files of a node's code that may start it.
+ONLY_IN = {
+    "apt-get": {"system/apt.py"},
+    "systemd-run": {"system/systemctl.py"},
+    "systemctl": {
+        "system/systemctl.py",
+        "board/formula/finish.py",  # runs without `omega`
+        # They list commands for guard.py, which runs without `omega`.
+        *(f"board/network/{name}.py" for name in ("dhcpcd", "netplan", "networkd", "networkmanager", "supplicant")),
+    },
+}
+# All files of a node's code that may wait for a program with `subprocess`. Streams and daemons use its Popen.
+OWN_SUBPROCESS = {
+    "board/network/guard.py",
+    "apps/migrate/rsync.py",  # relays a stream
+}
 ON_MINIONS = {"docker", "omega", "packaging", "salt"}
 
 
@@ -105,3 +121,25 @@ def test_only_the_package_remote_sends_shell_text_to_nodes():
     files = [file for file in package.rglob("*.py") if file.relative_to(package).parts[0] != "remote"]
     found = {str(file.relative_to(package)) for file in files if sends_shell(file)}
     assert found == RAW_SHELL, "use a step, a listed function or a Salt function"
+
+
+def node_code():
+    """Yield the name of each file that runs on nodes, with each node of its syntax tree."""
+    for folder in ("_utils/omega", "_modules", "_states", "_pillar"):
+        for file in (ROOT / folder).rglob("*.py"):
+            name = str(file.relative_to(ROOT)).removeprefix("_utils/omega/")
+            yield from ((name, node) for node in ast.walk(ast.parse(file.read_text())))
+
+
+def test_one_module_each_runs_programs_apt_and_systemctl():
+    starts = {program: set() for program in ONLY_IN}
+    own_subprocess = set()
+    for name, node in node_code():
+        is_list = isinstance(node, (ast.List, ast.Tuple))
+        words = node.elts if is_list else node.args if isinstance(node, ast.Call) else []
+        if len(words) > 1 and isinstance(words[0], ast.Constant) and words[0].value in starts:
+            starts[words[0].value].add(name)
+        if isinstance(node, ast.Attribute) and re.fullmatch(r"subprocess\.(run|call|check_\w+)", ast.unparse(node)):
+            own_subprocess.add(name)
+    assert starts == ONLY_IN, "use omega.system.apt or omega.system.systemctl"
+    assert own_subprocess == OWN_SUBPROCESS, "use omega.system.process"

@@ -9,7 +9,6 @@ import pytest
 
 from omega.agent import api, rpc, salt_call
 from omega.agent.board import Board
-from omega.agent.shell import Shell
 from omega.cluster.consul.client import Client
 from omega.health.facts.model import FactsRequest
 from omega.health.facts.node import read_facts
@@ -108,7 +107,7 @@ def test_a_long_wait_is_shown_once_for_each_status(node, tmp_path):
 
 def test_a_command_on_a_busy_node_outlives_its_timeout(overloaded):
     command = ["sh", "-c", "sleep 1.1; echo done"]
-    assert Shell(lambda line: None, threading.Event()).run(command, timeout=0.9).output == "done\n"
+    assert process.logged(command, timeout=0.9).stdout == "done\n"
     assert process.run(command, 0.9).stdout == "done\n"
 
 

@@ -18,7 +18,7 @@ from omega.apps.address.rules import NodeSettings
 from omega.apps.run import lease
 from omega.board.network import interface
 from omega.board.network.interface import Interface
-from omega.system import arp, systemd
+from omega.system import arp, sd_notify
 
 # In seconds.
 INTERVAL = 0.5
@@ -134,7 +134,7 @@ def _run(holder: AddressHolder) -> None:
                 print(f"{app}: {claim.address}: {causes.get(app, 'this node holds it')}", flush=True)
         if not claimed:
             return
-        systemd.notify()
+        sd_notify.ready()
         time.sleep(INTERVAL)
 
 

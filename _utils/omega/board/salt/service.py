@@ -48,7 +48,9 @@ def ensure(board: Board, unit: str) -> None:
         systemctl.must("enable", "--quiet", unit, hint=process.LOG_HINT)  # it also reloads systemd
     result = systemctl.run("restart" if os.path.exists(pending) else "start", unit, timeout=START_TIMEOUT)
     if result.returncode:
-        cause = (systemctl.journal(unit) or [result.error])[-1]
+        messages = systemctl.journal(unit)
+        board.log("\n".join(messages))
+        cause = messages[-1] if messages else result.error
         raise Failure(f"{unit} does not start: {cause}", f"see `journalctl -u {unit}` on the board")
     if os.path.exists(pending):
         os.unlink(pending)

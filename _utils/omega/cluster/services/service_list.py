@@ -7,7 +7,6 @@ from typing import Any
 
 from omega.agent import api
 from omega.agent.board import Board
-from omega.agent.errors import StepError
 from omega.apps.model import naming
 from omega.apps.records import in_progress, record_store
 from omega.apps.records.in_progress import DeploymentProgress
@@ -15,6 +14,7 @@ from omega.apps.run.placement import NodeDetails
 from omega.cluster.services import service_states as services
 from omega.cluster.services.service_states import Service, Url
 from omega.system import layout, routes
+from omega.system.errors import Failure
 from omega.system.schema import Name
 
 
@@ -66,7 +66,7 @@ def list_deployments() -> Deployments:
 
 
 def list_swarm_services(board: Board) -> ServiceList:
-    """Return the services and nodes of the swarm. Raise StepError unless the node is a manager with a leader."""
+    """Return the services and nodes of the swarm. Raise Failure unless the node is a manager with a leader."""
     deployments = _deployments()  # first, so that an app whose deployment ends now is in either list
     nodes = _get(board, "/nodes")
     listed = _get(board, "/services?status=true")
@@ -84,7 +84,7 @@ def list_swarm_services(board: Board) -> ServiceList:
 def _get(board: Board, path: str) -> list[dict[str, Any]]:
     response, problem = api.docker(board, path, api.ELECTION_TIMEOUT)
     if problem:
-        raise StepError(problem, "rpiomega status")
+        raise Failure(problem, "rpiomega status")
     return response
 
 

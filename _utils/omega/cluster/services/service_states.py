@@ -11,11 +11,11 @@ from typing import Annotated, Any
 
 from omega.agent import api
 from omega.agent.board import Board
-from omega.agent.errors import StepError
 from omega.agent.step import Diff, Step
 from omega.apps.model import naming
 from omega.system import constraints, dockerd, process, remote_placement, rfc3339, routes, service_data, swarm_conflicts
 from omega.system.constraints import constraints_of
+from omega.system.errors import Failure
 from omega.system.schema import Matches, Name
 from omega.system.service_data import Data
 
@@ -108,10 +108,10 @@ class ServicesResult:
 
 
 def is_swarm_manager(board: Board) -> bool:
-    """Return whether the node is a swarm manager, with or without a leader. Raise StepError without Docker."""
+    """Return whether the node is a swarm manager, with or without a leader. Raise Failure without Docker."""
     info, problem = api.docker_info(board)
     if not info:
-        raise StepError(problem, "see `journalctl -u docker` on the node")
+        raise Failure(problem, "see `journalctl -u docker` on the node")
     return bool((info.get("Swarm") or {}).get("ControlAvailable"))
 
 
@@ -136,9 +136,9 @@ def wait_for_services(board: Board, timeout: float = 0.0) -> ServicesResult:
 
     try:
         board.wait("the services to run", probe, timeout, "", 2.0)
-    except StepError as error:
+    except Failure as error:
         if last is None:
-            raise StepError(error.message, "on this node: docker service ls") from None
+            raise Failure(error.message, "on this node: docker service ls") from None
     assert last  # a successful poll sets it
     return last
 

@@ -20,7 +20,7 @@ from omega.board.salt import salt_onedir, salt_pip
 from omega.health.facts import consul, journal
 from omega.health.facts.model import FactsRequest, ReportFacts
 from omega.health.facts.swarm import Engine, swarm_status
-from omega.system import consul_agent, job, layout, process, systemctl, units
+from omega.system import apt, consul_agent, job, layout, process, systemctl, units
 from omega.system.errors import Failure
 
 MAX_ERRORS = 300  # the newest of each source
@@ -154,9 +154,8 @@ def _address_change(board: Board) -> str:
 def _packages(board: Board) -> str:
     if not board.has("dpkg-query"):
         return "no dpkg"
-    listing = process.logged(["dpkg-query", "--show", "--showformat=${Package} ${db:Status-Status}\n"]).stdout
-    settled = (" installed", " not-installed", " config-files")
-    return ", ".join(line for line in listing.splitlines() if not line.endswith(settled))
+    settled = ("installed", "config-files")
+    return ", ".join(f"{name} {status}" for name, status in apt.statuses().items() if status not in settled)
 
 
 def _salt(board: Board) -> str:

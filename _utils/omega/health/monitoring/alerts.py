@@ -11,11 +11,11 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from omega.agent.board import Board
-from omega.agent.errors import StepError
 from omega.agent.files import File
 from omega.agent.step import Diff, Step
 from omega.health.monitoring import prometheus, silence
 from omega.system import layout, local_api, process
+from omega.system.errors import Failure
 from omega.system.schema import Name
 
 UNIT, PROMETHEUS_UNIT = "rpiomega-alertmanager", "rpiomega-prometheus"
@@ -88,7 +88,7 @@ def read_monitoring_health(board: Board, has_prometheus: bool, has_alertmanager:
 
 
 def await_samples(board: Board) -> None:
-    """Raise StepError unless Prometheus records samples, without which no rule can start an alert."""
+    """Raise Failure unless Prometheus records samples, without which no rule can start an alert."""
 
     def probe() -> tuple[bool, str]:
         return not (problem := _sample_problem()[0]), problem
@@ -160,20 +160,20 @@ def _counters(address: str) -> collections.Counter[str]:
 
 
 def _raise_logged_errors(board: Board, since: float) -> None:
-    """Raise StepError if Alertmanager has logged errors of receivers since a Unix time."""
+    """Raise Failure if Alertmanager has logged errors of receivers since a Unix time."""
     if errors := _logged_errors(board, since):
         cause = "; ".join(f"{name} did not accept the alert: {text}" for name, text in errors.items())
         hint = "correct its settings, or its file in the master's /etc/rpiomega/secrets/monitoring"
-        raise StepError(cause, f"{hint}; after an edit of the site file, rpiomega apply")
+        raise Failure(cause, f"{hint}; after an edit of the site file, rpiomega apply")
 
 
 def _request(address: str, path: str, body: Any = None) -> local_api.Response:
     try:
         response = local_api.request(address, "POST" if body else "GET", path, REQUEST_TIMEOUT, body)
     except ConnectionError as error:
-        raise StepError(f"Alertmanager does not respond: {error}", "rpiomega apply") from None
+        raise Failure(f"Alertmanager does not respond: {error}", "rpiomega apply") from None
     if response.status != 200:
-        raise StepError(f"Alertmanager refused {path}: {response.message}", LOG_HINT)
+        raise Failure(f"Alertmanager refused {path}: {response.message}", LOG_HINT)
     return response
 
 

@@ -7,8 +7,8 @@ import time
 from dataclasses import dataclass, field
 from typing import Any, Optional
 
-from omega.agent.errors import StepError
 from omega.health.monitoring import prometheus
+from omega.system.errors import Failure
 from omega.system.schema import Name, Timestamp
 
 RESOLUTION = 30  # seconds: the scrape interval
@@ -42,7 +42,7 @@ class History:
 
 
 def read_metric_history(queries: dict[str, str], seconds: int, points: int) -> History:
-    """Return the last `seconds` of some metrics, or as much as Prometheus has recorded. Raise StepError.
+    """Return the last `seconds` of some metrics, or as much as Prometheus has recorded. Raise Failure.
 
     :param queries: name -> a PromQL expression whose series have the label ``node``
     :param points: the maximum number of values in each series
@@ -73,7 +73,7 @@ def _get(expression: str, **parameters: Any) -> list[dict[str, Any]]:
     try:
         return prometheus.query(expression, **parameters)
     except ConnectionError as error:
-        raise StepError(f"Prometheus does not answer: {error}", HINT) from None
+        raise Failure(f"Prometheus does not answer: {error}", HINT) from None
 
 
 def _values(samples: list[tuple[float, str]], times: range) -> list[float | None]:

@@ -16,12 +16,12 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from omega.agent.board import Board
-from omega.agent.errors import StepError
 from omega.board import usage
 from omega.health.facts import owners
 from omega.health.facts.owners import CONTAINER, SYSTEM, Owner
 from omega.health.top.model import Consumer
 from omega.system import job, mount_health
+from omega.system.errors import Failure
 
 INTERVAL = 2.0  # seconds between the two readings
 MEMORY_TIMEOUT = 3.0  # seconds for one cgroup: the kernel blocks while a process waits for a page from a hung disk
@@ -126,6 +126,6 @@ def _io_wait(first: list[int], last: list[int]) -> float | None:
 
 
 def _read(board: Board, path: str) -> str:
-    with contextlib.suppress(StepError):  # the process or the cgroup has just ended
+    with contextlib.suppress(Failure):  # the process or the cgroup has just ended
         return board.read(path) or ""
     return ""

@@ -7,7 +7,7 @@ import os
 import socket
 
 
-def notify() -> None:
+def ready() -> None:
     """Tell systemd that this process is ready, and reset its watchdog (sd_notify(3))."""
     if address := os.environ.get("NOTIFY_SOCKET"):
         # Without waiting, because a hung systemd must not hold up the fence.
