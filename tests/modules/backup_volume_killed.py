@@ -8,6 +8,7 @@ import sys
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "_utils"))
 from omega.apps.data import aside
+from omega.apps.data.model import NODE
 from omega.backup import quiesce
 from omega.backup.restore import fetch, volume_users
 from omega.backup.restore import volume as restore_volume
@@ -37,7 +38,7 @@ def during_the_restore():
 
     def die_after_the_data(*arguments):
         path = restore_into(*arguments)
-        return die() if path.startswith(layout.APP_DATA) else path
+        return die() if path.endswith("/_data") else path
 
     fetch.restore_into = die_after_the_data
 
@@ -63,7 +64,7 @@ def between_two_steps():
 
     def rename(one, other):
         real(one, other)
-        if not one.startswith(layout.APP_DATA):
+        if NODE not in one:  # the present data has left its place
             die()
 
     os.rename = rename

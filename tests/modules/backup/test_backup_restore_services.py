@@ -14,7 +14,7 @@ from omega.agent.board import Board
 from omega.apps.data import store
 from omega.apps.data.model import NODE
 from omega.backup.restore import dump as dump_restore
-from omega.backup.restore import fetch, undo
+from omega.backup.restore import fetch, undo, volume_users
 from omega.backup.restore import node as restore_node
 from omega.backup.restore import volume as restore_volume
 from omega.backup.restore.common import RestoreOptions
@@ -163,7 +163,7 @@ def test_a_service_that_restarts_on_failure_runs_again(node, daemon, monkeypatch
     second = Service(node, POLITE, volume=app.volume, mounts=mounts, restart_policy=policy)
     app.service.remove()
     until(lambda: not app.tasks(), 30)
-    monkeypatch.setattr(restore_volume, "REPLACE_TIMEOUT", 1)
+    monkeypatch.setattr(volume_users, "REPLACE_TIMEOUT", 1)
     assert restore(node, app.volume, force=True).stopped == [second.service.name]
     monkeypatch.setenv("DOCKER_HOST", daemon.base_url)
     restart = RestartService(second.service.name, 300).on(Board())

@@ -108,6 +108,8 @@ def box(made):
     yield made
     made.clear()
     files.remove_tree(made.dirs.restore_journals)
+    for checkpoint in store.read_all(NODE):  # they may be in the root of this machine's Docker
+        files.remove_tree(checkpoint.location)
 
 
 def seen_in(container, path="/data/later"):
