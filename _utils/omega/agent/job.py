@@ -66,7 +66,7 @@ def emit(event: str, **values: object) -> None:
 
 
 def main() -> int:
-    """Run the jobs given on standard input; return 0 if all steps went well. Also returns in each child process."""
+    """Run the jobs given on standard input; return 0 if all steps went well."""
     # A login script may have printed text without an end of line.
     sys.stdout.write("\n")
     while True:
@@ -84,7 +84,8 @@ def main() -> int:
         _import_steps(job)
         child = os.fork()
         if not child:
-            return _serve(job, received)
+            # Without Python's finalization, which takes longer than most jobs. Each event is flushed already.
+            os._exit(_serve(job, received))
         if code := os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]):
             return code if code > 0 else 128 - code  # for a signal, as a shell reports it
         if not _await_next():
