@@ -6,6 +6,7 @@ import contextlib
 import io
 import os
 import re
+import select
 import shlex
 import shutil
 import subprocess
@@ -39,6 +40,7 @@ ACCEPTED_KEY = re.compile(r"^debug1: Server accepts key: .* (SHA256:[A-Za-z0-9+/
 # Seconds between keepalives, and how many may go unanswered. A busy board replies within this minute.
 ALIVE_INTERVAL, ALIVE_COUNT = 10, 6
 PAUSE = 1.0
+STDERR = 2
 MAX_LOGIN_BYTES = 1 << 20  # of `Remote.ask`
 MAX_OUTPUT_BYTES = 96 << 20  # of `Remote.run`; the largest is the master's archive
 MAX_DOWNLOAD_BYTES = 1 << 30
@@ -51,6 +53,16 @@ NO_HOST_KEYS_WARNING = (
 def shell(*words: str) -> str:
     """Quote and join words into a command for a remote POSIX shell."""
     return shlex.join(words)
+
+
+def _copy_stderr(process: subprocess.Popen[bytes]) -> None:
+    """Copy a process's standard error to this program's, which ssh makes non-blocking after `2>&1`."""
+    assert process.stderr
+    while chunk := os.read(process.stderr.fileno(), 1 << 16):
+        while chunk:
+            select.select([], [STDERR], [])
+            with contextlib.suppress(BlockingIOError):
+                chunk = chunk[os.write(STDERR, chunk) :]
 
 
 class Pool:
@@ -477,8 +489,10 @@ class Remote:
         line = self.argv(command)
         if terminal:
             line[line.index("-T")] = "-t"
-        with subprocess.Popen(line, env=self.pool.environment()) as process:
+        # The connection keeps the standard error of a terminated ssh until the remote command ends, so it gets a pipe.
+        with subprocess.Popen(line, env=self.pool.environment(), stderr=subprocess.PIPE) as process:
             try:
+                _copy_stderr(process)
                 code = process.wait()
             finally:
                 process.terminate()  # unlike SIGKILL, this lets ssh restore the terminal's settings

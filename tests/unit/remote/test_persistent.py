@@ -3,6 +3,8 @@
 import getpass
 import os
 import signal
+import subprocess
+import sys
 import tempfile
 from pathlib import Path
 
@@ -92,6 +94,25 @@ def test_stopping_a_connection_lets_its_commands_finish(server, sockets):
         persistent.stop_all()
         assert not list(sockets.iterdir())
         assert follower.communicate(b"more", timeout=60)[0] == b"more"
+
+
+def test_an_interrupted_command_leaves_none_of_its_streams_to_the_connection(server):
+    program = f"""
+from pathlib import PosixPath
+from rpiomega.remote.ssh import Pool, Settings
+with Pool({server.settings()!r}, persistent_folder=PosixPath("{persistent.folder()}")) as pool:
+    remote = pool.remote(["{HERE}"])
+    remote.connect(0)
+    remote.attach("echo started >&2; exec tail -f /dev/null --pid=$PPID", terminal=False)
+"""
+    pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+    with subprocess.Popen([sys.executable, "-c", program], **pipes) as process:
+        try:
+            assert process.stderr.readline() == b"started\n"
+            process.send_signal(signal.SIGINT)
+            assert b"KeyboardInterrupt" in process.communicate(timeout=20)[1]
+        finally:
+            server.cut()
 
 
 def test_only_everyday_commands_leave_connections_open(server, sockets, tmp_path):
