@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import itertools
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -22,9 +23,11 @@ from omega.cluster.services.service_list import ServiceDetails
 from omega.cluster.services.service_states import Service
 from omega.system.routes import INGRESS_STACK
 from omega.system.service_data import ANONYMOUS, MISSING, Data
-from rpiomega.apps.overview import SwarmOverview
+from rpiomega.apps.overview import SwarmOverview, read_swarm_or_nodes
 from rpiomega.output import report
+from rpiomega.remote import reach
 from rpiomega.remote.bulk import Row
+from rpiomega.remote.node import Node, Outcomes
 from rpiomega.remote.session import Session
 
 ERROR_LIFETIME = 900  # seconds for which `ps` shows the error of a service that runs again
@@ -32,15 +35,45 @@ NO_SUITABLE_NODE = "no suitable node"  # begins the error of a pending task (swa
 MAX_ERROR = 120  # characters in the table
 
 
-def rows(
-    session: Session, swarm: SwarmOverview, name: str | None = None, with_system: bool = False
-) -> list[dict[str, Any]]:
+def read(session: Session, name: str | None, with_system: bool) -> list[dict[str, Any]]:
     """Return a dict for each app, then for each service of a stack; docs/reference/commands.md describes the keys.
+
+    Cancels the session's remaining SSH commands.
 
     :param name: an app, a stack or a service; default: all of the owner's
     :param with_system: without a name, also the cluster's own services
     :raises BadInput: see `SwarmOverview.resolve`
     """
+    # While the master lists the services, the other managers start their agents. Those without an app are not awaited.
+    others = [node.name for node in session.site.managers if node != session.site.master and not name]
+    pool = session.pool
+    with ThreadPoolExecutor() as workers:
+        try:
+            early = {node: workers.submit(_ask_early, session, node) for node in others}
+            return rows(session, read_swarm_or_nodes(session, name), name, with_system, early)
+        finally:
+            pool.cancel()
+
+
+def _ask_early(session: Session, name: str) -> Outcomes:
+    return _ask(session, Node(reach.connected(session.pool, session.site, name, wait=0)), [])
+
+
+def _ask(session: Session, node: Node, new_apps: list[str]) -> Outcomes:
+    steps: list[Step[Any]] = [Call.of(read_apps, new_apps), Call.of(read_copies)]
+    if session.site.replication.size:
+        steps.append(Call.of(read_pool))
+    return node.steps(steps, dry_run=True)
+
+
+def rows(
+    session: Session,
+    swarm: SwarmOverview,
+    name: str | None = None,
+    with_system: bool = False,
+    early: Mapping[str, Future[Outcomes]] | None = None,
+) -> list[dict[str, Any]]:
+    """Return the result of `read` for an overview. `early`: by node, the answers that were requested before it."""
     names = _select(swarm, name, with_system)
     apps = {app: swarm.node_of(app) for app in sorted(swarm.apps) if app in names}
     states: dict[str, dict[str, AppState]] = {}
@@ -48,11 +81,13 @@ def rows(
     copies: dict[str, CopyState] = {}
 
     def query(row: Row) -> None:
-        new_apps = [app for app in swarm.new_apps if apps.get(app) == row.name]
-        steps: list[Step[Any]] = [Call.of(read_apps, new_apps), Call.of(read_copies)]
-        if session.site.replication.size:
-            steps.append(Call.of(read_pool))
-        outcomes = session.node(row.name, row, wait=0).steps(steps, dry_run=True)
+        own = {app for app, node in apps.items() if node == row.name}
+        new_apps = sorted(own & swarm.new_apps.keys())
+        outcomes = early[row.name].result() if early and row.name in early else None
+        if outcomes is None or new_apps or own - outcomes[read_apps].result.keys():  # an app may have just arrived
+            is_connected = row.name == swarm.manager.name
+            node = Node(swarm.manager, row.event) if is_connected else session.node(row.name, row, wait=0)
+            outcomes = _ask(session, node, new_apps)
         states[row.name] = outcomes[read_apps].result
         for copy in outcomes[read_copies].result:
             if apps.get(copy.term.app) == row.name:
@@ -220,7 +255,7 @@ def _describe_services(services: dict[str, ServiceState], now: float) -> str:
 
 
 def table(rows: list[dict[str, Any]]) -> list[str]:
-    """Return the lines of the table for the result of `rows`."""
+    """Return the lines of the table for the result of `read`."""
     lines: list[tuple[str, ...]] = [("NAME", "RUNNING", "NODES", "URL", "DATA", "STATUS")]
     for row in rows:
         nodes, status = _with_replica(row) if "replica" in row else (row["nodes"], row["status"])

@@ -8,7 +8,7 @@ import sys
 
 import click
 
-from rpiomega.apps import control, lifecycle, overview
+from rpiomega.apps import control, lifecycle
 from rpiomega.apps import execute as containers
 from rpiomega.apps import logs as log_reader
 from rpiomega.apps import ps as listing
@@ -30,7 +30,7 @@ def ps(session: Session, name: str | None, with_system: bool) -> None:
 
     Exits with 0 even if a service is down; `rpiomega status` checks the cluster.
     """
-    rows = listing.rows(session, overview.read_swarm_or_nodes(session, name), name, with_system)
+    rows = listing.read(session, name, with_system)
     if session.as_json:
         options.print_json(rows)
         return

@@ -12,6 +12,7 @@ import functools
 import json
 import shlex
 import subprocess
+import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
@@ -61,12 +62,15 @@ read -r size || exit
 head -c "$size" >"$folder/node.pyz" || exit $NO_SPACE
 $become python3 -X utf8 -I "$folder/node.pyz" "$CACHED"
 """
+_digest_lock = threading.Lock()
 
 
 def launcher(install: bool) -> str:
     """Return the script that starts the agent; `install`: install Python if it is missing."""
+    with _digest_lock:  # the threads of all nodes need it at the same moment
+        digest = _digest()
     variables = {
-        "CACHED": f"{layout.AGENT_CACHE}/{package.digest(_sources())}",
+        "CACHED": f"{layout.AGENT_CACHE}/{digest}",
         "INSTALL": "yes" if install else "no",
         "ENVIRONMENT": " ".join(f"{name}={value}" for name, value in apt.ENVIRONMENT.items()),
         "DPKG": " ".join(apt.DPKG),
@@ -76,6 +80,11 @@ def launcher(install: bool) -> str:
         "NO_SPACE": NO_SPACE,
     }
     return "\n".join(f"{name}={shlex.quote(str(value))}" for name, value in variables.items()) + LAUNCHER
+
+
+@functools.cache
+def _digest() -> str:
+    return package.digest(_sources())
 
 
 @functools.cache

@@ -18,6 +18,7 @@ from omega.apps.model.state import RUNNING, AppState, ServiceState
 from omega.apps.records.in_progress import DeploymentProgress
 from omega.apps.run import control
 from omega.apps.run.listing import read_apps
+from omega.apps.run.placement import NodeDetails
 from omega.apps.sealed.copies import states as read_copies
 from omega.cluster.services.service_list import (
     Deployments,
@@ -133,7 +134,7 @@ def listed(tmp_path, monkeypatch):
 
 @pytest.fixture
 def manager(listed, monkeypatch):
-    return FakeNode({list_swarm_services: listed, read_copies: []}).install(monkeypatch)
+    return FakeNode({list_swarm_services: listed, read_apps: {}, read_copies: []}).install(monkeypatch)
 
 
 @pytest.fixture
@@ -160,9 +161,12 @@ def invoke(*arguments, docker=""):
     return CliRunner().invoke(cli.main, arguments, env={"DOCKER": docker})
 
 
-def test_ps_needs_one_job_and_ignores_the_reported_hostnames(manager):
+def test_ps_asks_no_idle_worker_and_ignores_the_reported_hostnames(manager):
+    asked = set()
+    manager.answers[read_apps] = lambda node, _: asked.add(node.remote.name) or {}
     rows = {row["name"]: row for row in json.loads(invoke("ps", "--json").stdout)}
-    assert manager.sent == [Call.of(list_swarm_services)]
+    assert manager.sent.count(Call.of(list_swarm_services)) == 1
+    assert asked <= {"n", "o"}
     assert {name: (row["running"], row["nodes"], row["urls"], row["ports"]) for name, row in rows.items()} == {
         "blog_console": (1, ["id-stranger"], [], []),
         "blog_web": (2, ["far", "m"], [], ["203.0.113.5:53/udp", "192.168.1.10:53/udp"]),
@@ -170,6 +174,29 @@ def test_ps_needs_one_job_and_ignores_the_reported_hostnames(manager):
         "shop_web": (2, ["far", "w"], ["https://shop.local"], ["192.168.1.13:8080"]),
     }
     assert [(data["nodes"], data["missing"]) for data in rows["shop_db"]["data"]] == [(["off-line"], False)]
+
+
+def test_ps_of_a_stack_needs_one_job(manager):
+    assert invoke("ps", "shop").exit_code == 0
+    assert manager.sent == [Call.of(list_swarm_services)]
+
+
+def test_ps_does_not_wait_for_a_manager_without_apps(manager):
+    cancelled = []
+    manager.answers[read_apps] = lambda node, _: cancelled.append(node.remote.pool.stop.wait(20)) or {}
+    assert invoke("ps").exit_code == 0
+    assert all(cancelled)
+
+
+@pytest.mark.parametrize("is_arriving", [False, True])
+def test_ps_asks_a_manager_again_only_if_its_early_answer_lacks_an_app(manager, listed, is_arriving):
+    listed.services["vault"] = ServiceDetails(Service(1, 1, stack="vault", app_services=["main"]), [], tty=False)
+    listed.nodes["id-n"] = NodeDetails("192.168.1.11", down=False, data={naming.label_of("vault"): "here"})
+    answers = [{"vault": AppState(services={"main": ServiceState(RUNNING)})}]
+    if is_arriving:
+        answers.insert(0, {})
+    manager.answers[read_apps] = lambda node, _: answers.pop(0) if node.remote.name == "n" else {}
+    assert json.loads(invoke("ps", "--json").stdout)[0]["running"] == 1
 
 
 def test_the_table_of_a_stack_escapes_a_tasks_error(manager):
