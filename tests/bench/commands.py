@@ -17,12 +17,14 @@ from tests.bench import compose
 from tests.bench.meter import Meter
 
 RUNS = 5
+# Without a health check, `deploy` would watch the service for ten seconds.
 PROJECT = """\
 services:
   web:
     image: python:3-slim
-    command: sh -c "echo started && exec sleep 86400"
+    command: python -m http.server 8000
     init: true
+    healthcheck: {{test: "wget -q --spider http://127.0.0.1:8000", interval: 1s, start_period: 30s}}
     environment: {{VERSION: "{version}"}}
 """
 UNCHANGED, CHANGED = "`deploy`, no change", "`deploy`, one variable"
