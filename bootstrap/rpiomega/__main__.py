@@ -1,5 +1,7 @@
 """The `rpiomega` command, and `python -m rpiomega`."""
 
+from __future__ import annotations
+
 import gc
 import os
 import signal
@@ -16,10 +18,11 @@ def import_lazily() -> None:
     sys.set_lazy_imports("all")
 
 
-def _is_lazy(importer: str, _imported: str, _names: object) -> bool:
+def _is_lazy(importer: str | None, _imported: str, _names: object) -> bool:
     if importer == "rpiomega.site":  # the first import of its module `load` would replace its lazy function `load`
         return False
-    return importer.partition(".")[0] in ("omega", "rpiomega")  # a library may rely on the side effect of an import
+    package = (importer or "").partition(".")[0]
+    return package in ("omega", "rpiomega")  # a library may rely on the side effect of an import
 
 
 def main() -> None:
