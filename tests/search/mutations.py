@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from omega.apps.data import model, scope, store
 from omega.apps.run import journal
-from omega.plans import gate, restore
+from omega.plans import approval, restore
 from omega.system import files, mounts
 from rpiomega.apps.deploy import deployed_files
 from tests.search.home import within
@@ -72,7 +72,7 @@ def delete_new_files(patch):
 
 def open_gate(patch):
     """D9: an earlier version gets its permissions back."""
-    patch.setattr(gate, "admit", lambda cluster, current, target, allow=(): gate.Admission(target, []))
+    patch.setattr(approval, "admit", lambda cluster, current, target, allow=(): approval.Admission(target, []))
 
 
 def expire_edits(patch):

@@ -8,8 +8,9 @@ from omega.apps.images import durable_pull, registry
 from omega.apps.model import naming
 from omega.apps.model.ownership import OWN
 from omega.apps.model.version import AppVersion, keep_in_folder
-from omega.apps.run import journal, lease, local_names, logs, preflight, readiness, replicas, runtime
-from omega.apps.run.runtime import App, AppError
+from omega.apps.run import docker_api, journal, lease, local_names, logs, preflight, readiness, replicas
+from omega.apps.run.docker_api import AppError
+from omega.apps.run.runtime import App
 from omega.system import events, files, layout, mounts, service_data
 
 LONG_AGO = "2020-01-01T00:00:00Z"
@@ -88,7 +89,7 @@ class SimulatedNode:
         monkeypatch.setattr("omega.apps.migrate.tree._LIBC", SimpleNamespace(syncfs=lambda descriptor: 0))
         monkeypatch.setattr(durable_pull, "_sync", lambda: None)
         monkeypatch.setattr("os.fsync", lambda descriptor: None)
-        monkeypatch.setattr(runtime.local_api, "request", self._request)
+        monkeypatch.setattr(docker_api.local_api, "request", self._request)
         monkeypatch.setattr(registry, "own_logins", dict)
         monkeypatch.setattr(App, "compose", self._compose)
         monkeypatch.setattr(logs, "process", SimpleNamespace(run=self._logs))

@@ -129,16 +129,6 @@ def ask_uses(cluster: Cluster, version: AppVersion, paths: Sequence[str], guesse
     return replace(version, uses=uses)
 
 
-def ask_read_only(cluster: Cluster, version: AppVersion, paths: Sequence[str]) -> AppVersion:
-    """Return a version that knows which of these read-only paths belong in the backups."""
-    answers = dict(version.read_only_backups)
-    for path in paths:
-        answers[path] = cluster.ask(f"{version.name} only reads {path}. Include it in the backups?", True)
-        outcome = "is backed up" if answers[path] else "is not backed up"
-        cluster.say(f"{path} {outcome}; `backup.volumes` changes that (`rpiomega help backup`)")
-    return replace(version, read_only_backups=answers)
-
-
 def with_proposal(cluster: Cluster, facts: DeployFacts) -> DeployFacts:
     """Return the facts with the node's way to save the data, if the deployment is an update."""
     if not facts.is_update or not facts.with_backup:

@@ -175,7 +175,7 @@ def reconcile(cluster: Cluster, node: str, record: AppRecord) -> AppRecord:
     if not state or state.version == record.version.id:
         return record
     actual = cluster.read_earlier_record(app, state.version)
-    if actual and _was_last_attempt(cluster, app, state.version):  # so it has passed the gate
+    if actual and _was_last_attempt(cluster, app, state.version):  # so it was approved
         return _finish_attempt(cluster, record, actual)
     if not actual or not supervisor_service.is_same(actual, record):
         return record

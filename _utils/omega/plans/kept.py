@@ -13,7 +13,7 @@ from omega.apps.records.record_store import AppRecord
 from omega.apps.run import control
 from omega.apps.run.replicas import Replicas, ReplicaState, primaries
 from omega.backup.restore import calls
-from omega.plans import gate
+from omega.plans import approval
 from omega.plans.attempt import Attempt, add_data, describe_fate
 from omega.plans.base import Operation, Plan
 from omega.plans.cluster import Cluster
@@ -75,7 +75,7 @@ def prepare_restore(cluster: Cluster, app: str, name: str, timeout: int, allow: 
     Return the plan that starts an app on kept data, or that puts loose files back. The caller holds the app's lock.
 
     :param timeout: seconds for the services to become ready
-    :param allow: as for `gate.admit`
+    :param allow: as for `approval.admit`
     :raises BadInput: there is no such entry or app
     :raises Refused: ``not_replicated``, ``no_node``, ``no_data``
     """
@@ -107,7 +107,7 @@ def _plan_release(cluster: Cluster, item: KeptData, timeout: int, allow: Collect
     if not earlier:
         cause = f"the master no longer has the version that wrote {item.name}"
         raise Refused("no_data", cause, f"copy the files that you need from {item.path} on {node}")
-    admission = gate.admit(cluster, current, gate.earlier_record(cluster, earlier, current, timeout), allow)
+    admission = approval.admit(cluster, current, approval.earlier_record(cluster, earlier, current, timeout), allow)
     version = admission.record.version
     known = read_images(cluster, node, version, current.version)
     notes = list(describe_changes(current.version, version, node, known))
@@ -146,7 +146,9 @@ def _plan_promotion(cluster: Cluster, snapshot: KeptData, timeout: int, allow: C
     earlier = cluster.read_earlier_record(app, snapshot.version)
     if not earlier:
         cluster.warn("warning: the master no longer has the version that wrote this snapshot")
-    admission = gate.admit(cluster, current, gate.earlier_record(cluster, earlier or current, current, timeout), allow)
+    admission = approval.admit(
+        cluster, current, approval.earlier_record(cluster, earlier or current, current, timeout), allow
+    )
     known = read_images(cluster, snapshot.node, admission.record.version, None)
 
     plan = Plan([*admission.questions])

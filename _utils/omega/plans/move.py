@@ -69,17 +69,7 @@ def prepare(cluster: Cluster, app: str, target: str, timeout: float) -> Plan:
     if app in replicas.apps:
         return plan_replica_move(cluster.site, cluster.placement, replicas, app, target, timeout)
 
-    if app not in cluster.placement.apps:
-        cluster.placement.app_node(app)  # raises
-    records = cluster.read_app_records()
-    if app not in records:
-        hint = f"run `rpiomega deploy` in the project's folder; after an interrupted `rm`, first: rpiomega rm {app}"
-        raise BadInput(f"the master has no record of {app}", hint)
-    if records[app].version.replicate:
-        raise Refused("cannot_move", f"{app} is replicated, but no manager reports its copies", "rpiomega status")
-    if {records[app].node, target} & set(cluster.site.remote) or not cluster.placement.node_id(target):
-        raise BadInput("an app moves only between nodes at home that are in service", "see `rpiomega status`")
-
+    records = _read_records(cluster, app, target)
     holder = _find_holder(cluster, app, records)
     group = _find_group(cluster, app, holder, records)
     leaving_target = [record for record in group if _is_leaving(cluster, target, record.version.name)]
@@ -105,6 +95,21 @@ def prepare(cluster: Cluster, app: str, target: str, timeout: float) -> Plan:
     plan = plan_move(gather_move(cluster, running, holder, target), timeout)
     plan.operations[:0] = _completion_so_far(cluster, group, holder)
     return plan
+
+
+def _read_records(cluster: Cluster, app: str, target: str) -> dict[str, AppRecord]:
+    """Return the records of all apps. Raise as `prepare` if this one cannot move to the target."""
+    if app not in cluster.placement.apps:
+        cluster.placement.app_node(app)  # raises
+    records = cluster.read_app_records()
+    if app not in records:
+        hint = f"run `rpiomega deploy` in the project's folder; after an interrupted `rm`, first: rpiomega rm {app}"
+        raise BadInput(f"the master has no record of {app}", hint)
+    if records[app].version.replicate:
+        raise Refused("cannot_move", f"{app} is replicated, but no manager reports its copies", "rpiomega status")
+    if {records[app].node, target} & set(cluster.site.remote) or not cluster.placement.node_id(target):
+        raise BadInput("an app moves only between nodes at home that are in service", "see `rpiomega status`")
+    return records
 
 
 def _names(group: Sequence[AppRecord]) -> list[str]:

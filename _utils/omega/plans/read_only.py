@@ -5,40 +5,22 @@ from __future__ import annotations
 import copy
 import functools
 import posixpath
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 from dataclasses import replace
 
-from omega.apps.model import ownership, read_only_backups
+from omega.apps.model import read_only_backups
 from omega.apps.model.version import AppVersion
 from omega.apps.records.record_store import StackRecord
 from omega.plans import stack_volumes
 from omega.plans.cluster import Cluster
 from omega.system import compose_file
-from omega.system.service_data import DISPOSABLE, exemption, may_hold_read_only_data, within
+from omega.system.service_data import exemption, may_hold_read_only_data
 
 
-def with_answers(
-    cluster: Cluster,
-    version: AppVersion,
-    old: AppVersion | None,
-    neighbours: Iterable[AppVersion],
-    shares: Collection[str],
-) -> AppVersion:
-    """
-    Return a version with its `read_only_backups`: from `old`, or by asking about each new path.
-
-    :param neighbours: the other apps of its node. What an app writes is backed up as that app's data
-    :param shares: its paths that are on a network share, which no backup reads
-    """
-    written = [claim.path for claim in ownership.all_claims([version, *neighbours]) if claim.use != DISPOSABLE]
-    paths = [path for path in version.read_only_paths() if not any(within(path, other) for other in written)]
-    decided = read_only_backups.decide(
-        [path for path in paths if path not in shares],
-        old.read_only_backups if old else {},
-        old.read_only_paths() if old else [],
-        functools.partial(_ask, cluster, version.name, "is backed up"),
-    )
-    return replace(version, read_only_backups=decided)
+def with_answers(cluster: Cluster, version: AppVersion, paths: Iterable[str]) -> AppVersion:
+    """Return a version that knows which of these read-only paths belong in the backups."""
+    answers = {path: _ask(cluster, version.name, "is backed up", path) for path in paths}
+    return replace(version, read_only_backups={**version.read_only_backups, **answers})
 
 
 def stack_with_answers(cluster: Cluster, record: StackRecord, old: StackRecord | None) -> StackRecord:

@@ -21,7 +21,7 @@ from omega.apps.records.placement_history import AppBackup
 from omega.apps.records.record_store import AppRecord
 from omega.apps.run import control, preflight, release
 from omega.backup.restore.calls import BackupContents
-from omega.plans import backups, gate
+from omega.plans import approval, backups
 from omega.plans.attempt import Attempt, add_data, describe_fate
 from omega.plans.base import Operation, Plan, Question
 from omega.plans.cluster import Cluster
@@ -69,7 +69,7 @@ class RestoreFacts:
     """
 
     current: AppRecord
-    admission: gate.Admission
+    admission: approval.Admission
     backup: AppBackup
     proposal: Proposal
     images: Mapping[str, ImageFacts]
@@ -130,8 +130,8 @@ def gather(
     earlier = current if options.current_version else cluster.read_earlier_record(app, contents.version)
     if not earlier:
         cluster.warn("warning: the master no longer has the version that wrote this backup: the current one will start")
-    target = gate.earlier_record(cluster, earlier or current, current, options.timeout)
-    admission = gate.admit(cluster, current, target, options.allow)
+    target = approval.earlier_record(cluster, earlier or current, current, options.timeout)
+    admission = approval.admit(cluster, current, target, options.allow)
     proposal = cluster.query(
         node, proposals.for_backup, current.version, target.version, contents.trees, contents.media
     )

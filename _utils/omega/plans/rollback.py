@@ -18,7 +18,7 @@ from omega.apps.records import history
 from omega.apps.records.history import HistoryEntry
 from omega.apps.records.record_store import AppRecord
 from omega.apps.run import control, preflight
-from omega.plans import gate
+from omega.plans import approval
 from omega.plans.attempt import Attempt, add_data, describe_fate
 from omega.plans.base import Plan, Question
 from omega.plans.cluster import Cluster
@@ -118,7 +118,7 @@ class RollbackFacts:
     :param target: the record of `entry`, for the app's current node
     :param checkpoint: the data to return to; None: the current data stays
     :param proposal: how the node would save the current data
-    :param questions: of the gate
+    :param questions: of `approval`
     """
 
     current: AppRecord
@@ -149,8 +149,8 @@ def gather_rollback(cluster: Cluster, app: str, request: RollbackRequest) -> Rol
         raise BadInput(f"the master no longer has version {entry.number} of {app}", "deploy it from its project")
 
     checkpoint = _find_data(cluster, node, app, entry, entries) if request.with_data else None
-    target = gate.earlier_record(cluster, earlier, current, request.timeout)
-    admission = gate.admit(cluster, current, target, request.allow)
+    target = approval.earlier_record(cluster, earlier, current, request.timeout)
+    admission = approval.admit(cluster, current, target, request.allow)
     version = admission.record.version
     _require_runnable(cluster, node, version)
     known = read_images(cluster, node, version, current.version)

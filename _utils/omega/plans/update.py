@@ -19,7 +19,7 @@ from omega.apps.images.images import ImageFacts
 from omega.apps.records import history
 from omega.apps.records.record_store import AppRecord, DeploymentRecord, StackRecord
 from omega.apps.run import control, release
-from omega.plans import gate
+from omega.plans import approval
 from omega.plans.attempt import Attempt, add_data, data_path_questions
 from omega.plans.base import Operation, Plan, Question
 from omega.plans.cluster import Cluster, SiteFacts
@@ -80,7 +80,7 @@ class UpdateFacts(Generic[Record]):
     :param has_new_logins: the logins in `record` are newer than those that the master and the node have stored
     :param has_rejected: a tag names an image that the owner has rolled back, which `pins` leaves out
     :param earlier_failure: the last attempt to start an app with the new images, if it failed
-    :param questions: of the gate
+    :param questions: of `approval`
     """
 
     site: SiteFacts
@@ -154,7 +154,7 @@ def prepare_update(cluster: Cluster, facts: UpdateFacts[AppRecord], options: Upd
     new = old.with_successors(facts.newer)
     earlier_failure = history.failure_of(cluster.read_history(facts.name), new.images)
     facts = replace(facts, images=read_images(cluster, node, new, old), earlier_failure=earlier_failure)
-    admission = gate.admit(cluster, facts.record, _updated_app(facts, facts.record, options.timeout))
+    admission = approval.admit(cluster, facts.record, _updated_app(facts, facts.record, options.timeout))
     facts = replace(facts, questions=admission.questions)
     if not options.with_backup:
         return facts

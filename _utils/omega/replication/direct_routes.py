@@ -17,8 +17,9 @@ from typing import Any
 
 from omega.apps.model import naming
 from omega.apps.model.version import AppVersion
-from omega.apps.run import replicas, runtime, saved_routes
-from omega.apps.run.runtime import App, engine
+from omega.apps.run import docker_api, replicas, saved_routes
+from omega.apps.run.docker_api import engine
+from omega.apps.run.runtime import App
 from omega.system import files, netns, routes
 
 DIRECTORY = "/var/lib/rpiomega/ingress/dynamic"  # ingress.dynamic_dir in salt/rpiomega/defaults.yaml
@@ -141,7 +142,7 @@ def _targets(version: AppVersion) -> dict[str, str]:
 
 def _ensure_traefik() -> int:
     """Return the PID of Swarm's Traefik on this node; if there is none, start the stand-in, and return its PID."""
-    tasks = runtime.containers(f"com.docker.swarm.service.name={saved_routes.TRAEFIK}")
+    tasks = docker_api.containers(f"com.docker.swarm.service.name={saved_routes.TRAEFIK}")
     running = [task for task in tasks if task["State"] == "running" and naming.APP_LABEL not in task["Labels"]]
     if running:
         return _pid_of(running[0]["Id"])
@@ -155,7 +156,7 @@ def _ensure_traefik() -> int:
 def _pid_of(name: str) -> int:
     container = engine("GET", f"/containers/{name}/json")
     if not (container and container["State"]["Pid"]):
-        raise runtime.AppError("engine", "Traefik does not start", f"see `docker logs {name}`")
+        raise docker_api.AppError("engine", "Traefik does not start", f"see `docker logs {name}`")
     return int(container["State"]["Pid"])
 
 

@@ -10,8 +10,9 @@ from typing import Any
 from omega.apps.images import images
 from omega.apps.model import naming
 from omega.apps.model.version import AppVersion
-from omega.apps.run import lease, placement, preflight, replicas, requirements, runtime
-from omega.apps.run.runtime import App, AppError, engine
+from omega.apps.run import docker_api, lease, placement, preflight, replicas, requirements
+from omega.apps.run.docker_api import AppError, engine
+from omega.apps.run.runtime import App
 from omega.replication import fence, pool
 from omega.system import dockerd, formats, layout, swarm_conflicts
 from omega.system.service_data import HERE, within
@@ -45,7 +46,7 @@ def _missing_requirements(app: App, version: AppVersion) -> Iterator[str]:
             yield f"it does not have {path}"
     yield from preflight.port_conflicts(version)
     try:
-        runtime.restore_supervisor_image()
+        docker_api.restore_supervisor_image()
     except AppError as error:
         yield error.message
     for service in version.services.values():

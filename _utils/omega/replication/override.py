@@ -14,8 +14,9 @@ from dataclasses import replace
 
 from omega.apps.model import naming
 from omega.apps.run import starter
+from omega.apps.run.docker_api import engine
 from omega.apps.run.replicas import ReplicationError
-from omega.apps.run.runtime import App, engine
+from omega.apps.run.runtime import App
 from omega.replication import host, memory, peers
 from omega.replication.direct_routes import DirectRoutes
 from omega.replication.protocol import Record

@@ -8,8 +8,8 @@ from collections.abc import Iterable
 
 from omega.apps.model.version import AppVersion
 from omega.apps.run import lease, node_health
+from omega.apps.run.docker_api import AppError
 from omega.apps.run.replicas import MANUAL, ReplicationError
-from omega.apps.run.runtime import AppError
 from omega.replication import host, protocol
 from omega.replication.pool import SNAPSHOT
 from omega.replication.space import Budget, Change

@@ -12,7 +12,7 @@ from omega.apps.records.record_store import AppRecord
 from omega.apps.run import url_probe
 from omega.apps.sealed import copies, definition, route
 from omega.backup.restore.calls import start_copy
-from omega.plans import backups, endpoints, gate
+from omega.plans import approval, backups, endpoints
 from omega.plans.base import Plan
 from omega.plans.facts import read_images, with_declared_volumes
 from omega.plans.update import UpdateOptions, gather_app
@@ -106,7 +106,7 @@ def _writer(cluster: SshCluster, record: AppRecord, backup: AppBackup, allow: tu
     cluster.say("an earlier version wrote this backup: the copy runs that version")
     version = earlier.version
     definition.require_sealable(version)
-    cluster.execute(Plan([*gate.admit_copy(cluster, record, earlier, allow)], needs_confirmation=False))
+    cluster.execute(Plan([*approval.admit_copy(cluster, record, earlier, allow)], needs_confirmation=False))
     # The copy gets today's routes, with today's logins in front of them.
     forwards = version.forwards or [forward for forward in current.forwards if forward.service in version.services]
     version = replace(version, logins=version.logins | current.logins, disks=current.disks, forwards=forwards)

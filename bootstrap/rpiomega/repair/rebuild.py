@@ -21,9 +21,9 @@ from omega.cluster.swarm.clock import TOLERANCE
 from omega.master.calls import rotate_consul
 from omega.master.recovery import rebuild as on_node
 from omega.master.recovery.rebuild import RebuildFacts
+from omega.plans.approval import Admission
 from omega.plans.base import Plan, Question
 from omega.plans.facts import read_app_record
-from omega.plans.gate import Admission
 from omega.system import quorum
 from omega.system.schema import Keys
 from rpiomega.apps import records

@@ -10,14 +10,14 @@ from omega.apps.model import permissions
 from omega.apps.records.record_store import AppRecord
 from omega.apps.run import release
 from omega.master.recovery import rebuild as on_node
-from omega.plans import gate
+from omega.plans import approval
 from omega.plans.base import Operation, Plan, Question
 from omega.plans.cluster import Cluster
 
 
 def admit_copy(
     cluster: Cluster, current: AppRecord, node: str, version_id: str, allow: Collection[str]
-) -> gate.Admission:
+) -> approval.Admission:
     """Return the record with which an app starts on a node's copy of its data. The caller holds the app's lock.
 
     :param version_id: of the version that belongs to that copy, which may be older than the record; untrusted
@@ -26,21 +26,21 @@ def admit_copy(
     app = current.version.name
     moved = replace(current, node=node)
     if version_id == current.version.id:
-        return gate.Admission(moved, [])
+        return approval.Admission(moved, [])
     earlier = cluster.read_earlier_record(app, version_id)
     if earlier:
         cluster.say(f"{app} returns with the version that wrote the copy on {node}, which is not the recorded one")
-        target = replace(gate.restored_record(earlier, moved), created=time.time())
-        return gate.admit(cluster, current, target, allow)
+        target = replace(approval.restored_record(earlier, moved), created=time.time())
+        return approval.admit(cluster, current, target, allow)
     if permissions.ALL in allow:
-        return gate.Admission(moved, [])
+        return approval.Admission(moved, [])
     statement = f"the master does not know the version of {app} on {node}, so it may have any permission"
     hint = f"choose another copy; or if you trust it, add {permissions.allow_options([permissions.ALL])}"
-    return gate.Admission(moved, [Question("permission", statement, hint)])
+    return approval.Admission(moved, [Question("permission", statement, hint)])
 
 
 def plan_return(
-    app: str, node: str, former_nodes: Collection[str], chosen: gate.Admission | None, starts: bool
+    app: str, node: str, former_nodes: Collection[str], chosen: approval.Admission | None, starts: bool
 ) -> Plan:
     """Return the plan that makes a node the only one that runs an app.
 

@@ -8,7 +8,7 @@ import pytest
 import tiny_image
 
 from omega.apps.images import registry, registry_errors, unused
-from omega.apps.run import runtime
+from omega.apps.run import docker_api, runtime
 from omega.system import clock
 
 docker = pytest.importorskip("docker")
@@ -36,7 +36,7 @@ def client(monkeypatch):
     monkeypatch.setattr(clock, "synchronised", lambda: None)
     with tiny_image.on_host(real) as tag:
         api = Api(real.api, tag)
-        engine = runtime.engine
+        engine = docker_api.engine
         monkeypatch.setattr(registry, "read_manifest", api.read_manifest)
         monkeypatch.setattr(
             runtime, "engine", lambda method, path: api.images() if path == "/images/json" else engine(method, path)

@@ -102,7 +102,7 @@ def test_the_simulated_functions_take_as_many_arguments_as_the_real_ones():
             inspect.signature(simulated).bind("node", *inspect.signature(function).parameters)
 
 
-@pytest.mark.parametrize("function", ["os.getcwd", "omega.system.files.read", "omega.apps.run.runtime.containers"])
+@pytest.mark.parametrize("function", ["os.getcwd", "omega.system.files.read", "omega.apps.run.docker_api.containers"])
 def test_a_node_runs_only_listed_functions(function):
     with pytest.raises(Failure, match="not listed"):
         rpc.execute(rpc.Request(function, {}), job.Caller())

@@ -10,7 +10,7 @@ from simulated_apps import APP, record_of, version_of
 from omega.apps.address.claims import AddressClaim
 from omega.apps.model import naming
 from omega.ingress import daemon
-from omega.plans.gate import restored_record
+from omega.plans.approval import restored_record
 from rpiomega.apps.project import address, compose
 from rpiomega.site import Site
 

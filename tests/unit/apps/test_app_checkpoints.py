@@ -21,8 +21,9 @@ from omega.apps.data.model import BACKUP, COPY, DISPLACED, FAILED, LIFETIME, ROL
 from omega.apps.migrate import rsync
 from omega.apps.model import naming, ownership
 from omega.apps.run import control, journal, recovery, release, starter
+from omega.apps.run.docker_api import AppError
 from omega.apps.run.release import ReleaseOptions
-from omega.apps.run.runtime import App, AppError
+from omega.apps.run.runtime import App
 from omega.backup import releases, retention
 from omega.backup.groups import BackupGroup
 from omega.health.facts.model import FileSystem

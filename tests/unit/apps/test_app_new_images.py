@@ -11,7 +11,7 @@ from omega.apps.images import data_paths, image_space, image_versions, images, r
 from omega.apps.images.data_paths import ServiceImage
 from omega.apps.images.image_versions import OCI_VERSION
 from omega.apps.images.remote_image import RemoteImage
-from omega.apps.run import runtime
+from omega.apps.run import docker_api
 from omega.system import containerd, files
 from omega.system.errors import Refused
 
@@ -62,7 +62,7 @@ def test_a_moved_data_path_is_detected(old, new, moves, monkeypatch):
         """The image's volumes and variables; the service's mounts and variables."""
         image, service = (part.split() for part in text.split(";"))
         config = {"Volumes": {word: {} for word in image if "=" not in word}, "Env": image}
-        monkeypatch.setattr(runtime, "image", lambda name: {"Config": config})
+        monkeypatch.setattr(docker_api, "image", lambda name: {"Config": config})
         mounts = [dict(zip(("source", "target"), word.split(":"))) for word in service if ":" in word]
         variables = dict(word.split("=") for word in service if "=" in word)
         return ServiceImage({"volumes": mounts, "environment": variables}, images.inspect(["db"], {})["db"])

@@ -16,10 +16,11 @@ from omega.apps.images import image_pull, images, registry_errors, tags
 from omega.apps.migrate import departure
 from omega.apps.model import naming
 from omega.apps.model.version import ALWAYS, ONCE, UNLESS_MODIFIED, AppVersion, Forward, ProjectFile
-from omega.apps.run import control, logs, preflight, readiness, release, replicas, runtime
+from omega.apps.run import control, docker_api, gate, logs, preflight, readiness, release, replicas, runtime
+from omega.apps.run.docker_api import AppError
 from omega.apps.run.release import ReleaseOptions
 from omega.apps.run.replicas import AUTO, PoolState, ReplicationError
-from omega.apps.run.runtime import App, AppError
+from omega.apps.run.runtime import App
 from omega.apps.run.startup import Startup, StillStarting, WaitPolicy
 from omega.system import dockerd, files, job, layout, service_data
 from omega.system.errors import Cancelled, Failure, Refused
@@ -400,7 +401,7 @@ def test_a_link_is_not_followed_in_a_directory_that_a_container_can_write(node, 
     (media / "photos").symlink_to(tmp_path / "private")
     (tmp_path / "photos").symlink_to(media / "photos")
     version = version_of(binds=[tmp_path / "photos"])
-    assert not list(node.app.violations(version))
+    assert not list(gate.violations(node.app, version))
     if writer == "another app":
         blog = version_of(binds=[media])
         blog.compose["name"] = "blog"
@@ -408,7 +409,7 @@ def test_a_link_is_not_followed_in_a_directory_that_a_container_can_write(node, 
     else:
         node.add_volume("media", options={"type": "none", "o": "bind", "device": str(media)})
         version.compose["volumes"]["media"] = {"name": "media", "external": True}
-    assert any(str(media) in str(violation) for violation in node.app.violations(version))
+    assert any(str(media) in str(violation) for violation in gate.violations(node.app, version))
 
 
 def test_only_the_running_supervisor_joins_the_network_of_an_app_until_it_is_removed(node):
@@ -427,7 +428,7 @@ def test_an_app_is_removed_while_the_swarm_removes_its_supervisor(node, monkeypa
     common = {"Labels": {naming.SUPERVISOR_LABEL: "shop"}, "HostConfig": {"NetworkMode": "default"}}
     node.add_container("supervisor", State="running", Mounts=[{"Source": "/"}], **common)
     activate(version_of(forwards=[Forward("web", 80)]))
-    engine = runtime.engine
+    engine = docker_api.engine
 
     def refuse_to_disconnect(method, path, body=None):
         if path.endswith("/disconnect"):
@@ -435,7 +436,7 @@ def test_an_app_is_removed_while_the_swarm_removes_its_supervisor(node, monkeypa
             raise AppError("engine", "Container supervisor is marked for removal")
         return engine(method, path, body)
 
-    monkeypatch.setattr(runtime, "engine", refuse_to_disconnect)
+    monkeypatch.setattr(docker_api, "engine", refuse_to_disconnect)
     release.uninstall("shop")
     assert node.containers == {}
 
@@ -458,7 +459,7 @@ def test_a_container_from_a_tag_that_has_just_moved_is_removed_before_it_starts(
 
     activate(version_of())
     monkeypatch.setattr(layout, "IMAGE_TAGS", str(tmp_path / "tags"))
-    monkeypatch.setattr(runtime, "image", lambda name: {"Id": "pinned"})
+    monkeypatch.setattr(docker_api, "image", lambda name: {"Id": "pinned"})
     monkeypatch.setattr(runtime.App, "compose", create)
     with pytest.raises(AppError):
         node.app.start(version_of("web@sha256:1"))
@@ -485,8 +486,8 @@ def test_the_pull_policy_never_asks_no_registry(node, monkeypatch):
 
 
 def test_an_image_for_another_architecture_is_refused_unless_its_service_names_a_platform(node, monkeypatch):
-    monkeypatch.setattr(runtime, "image", lambda name: {"Id": name, "Config": {}, "Architecture": name})
-    monkeypatch.setattr(runtime, "engine", lambda *_: {"Arch": "arm64"})
+    monkeypatch.setattr(docker_api, "image", lambda name: {"Id": name, "Config": {}, "Architecture": name})
+    monkeypatch.setattr(docker_api, "engine", lambda *_: {"Arch": "arm64"})
     service = {"image": "amd64", "labels": {}, "volumes": []}
     with pytest.raises(Refused) as caught:
         images.pull(AppVersion({"name": "shop", "services": {"web": service}}))
@@ -497,13 +498,13 @@ def test_an_image_for_another_architecture_is_refused_unless_its_service_names_a
 
 def test_a_pull_reports_the_volumes_and_tcp_ports_of_an_image(node, monkeypatch):
     config = {"Volumes": {"/data": {}}, "ExposedPorts": {"80/tcp": {}, "53/udp": {}}}
-    monkeypatch.setattr(runtime, "image", lambda name: {"Id": name, "Config": config})
+    monkeypatch.setattr(docker_api, "image", lambda name: {"Id": name, "Config": config})
     assert images.pull(version_of())["old"] == images.ImageFacts(["/data"], [80])
 
 
 def test_an_error_of_the_engine_is_not_taken_for_an_absent_volume(node, monkeypatch):
     response = SimpleNamespace(status=500, message="disk error", data=None)
-    monkeypatch.setattr(runtime.local_api, "request", lambda *arguments: response)
+    monkeypatch.setattr(docker_api.local_api, "request", lambda *arguments: response)
     with pytest.raises(AppError, match="disk error"):
         storage.plain_volumes(version_of())
 
@@ -831,7 +832,7 @@ def test_a_taken_port_names_the_app_that_has_it(monkeypatch):
     with socket.create_server(("", 0)) as server:
         port = server.getsockname()[1]
         blog = {"Labels": {naming.APP_LABEL: "blog"}, "Ports": [{"PublicPort": port, "Type": "tcp"}]}
-        monkeypatch.setattr(runtime, "containers", lambda label: [blog] if label == naming.APP_LABEL else [])
+        monkeypatch.setattr(docker_api, "containers", lambda label: [blog] if label == naming.APP_LABEL else [])
         monkeypatch.setattr(preflight.interface, "addresses", list)
         version = version_of(service={"ports": [{"published": str(port), "target": 80}]})
         (conflict,) = preflight.port_conflicts(version)

@@ -8,10 +8,10 @@ from simulated_apps import APP, record_of, version_of
 from omega.apps.model import memory, naming
 from omega.apps.model.memory import MemoryDemand
 from omega.apps.run import placement
+from omega.apps.run.docker_api import AppError
 from omega.apps.run.placement import NodeDetails, Placement, SwarmListing
 from omega.apps.run.preflight import NodeReport
 from omega.apps.run.replicas import AUTO
-from omega.apps.run.runtime import AppError
 from omega.plans.cluster import SiteFacts
 from omega.plans.deploy import best_node, candidate_nodes
 from omega.system import dockerd

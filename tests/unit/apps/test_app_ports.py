@@ -4,7 +4,7 @@ import pytest
 from simulated_docker import version_of
 
 from omega.apps.model.version import ALWAYS, Forward, Port, ProjectFile
-from omega.apps.run import ports, runtime
+from omega.apps.run import docker_api, ports
 
 HOST = {"network_mode": "host"}
 EXPOSED = {"old": ["1883/tcp", "8883/tcp", "51820/udp"], "new": ["1883/tcp", "51820/udp"]}
@@ -26,7 +26,7 @@ class Listeners(ports.Listeners):
 
 @pytest.fixture(autouse=True)
 def images(monkeypatch):
-    monkeypatch.setattr(runtime, "image", lambda name: {"Config": {"ExposedPorts": EXPOSED.get(name)}})
+    monkeypatch.setattr(docker_api, "image", lambda name: {"Config": {"ExposedPorts": EXPOSED.get(name)}})
 
 
 def required(old, new, listening, dns=()):

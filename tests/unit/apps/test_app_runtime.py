@@ -9,7 +9,7 @@ from omega.apps.images.registry_errors import UNREACHABLE, RegistryProblem
 from omega.apps.model.naming import DEFINITION_LABEL, SERVICE_LABEL
 from omega.apps.model.state import RESTARTING, STOPPED
 from omega.apps.model.version import AppVersion
-from omega.apps.run import inspection, local_names, runtime
+from omega.apps.run import docker_api, gate, inspection, local_names, running_file, runtime
 from omega.system import files, layout, mounts
 from omega.system.errors import Failure
 
@@ -45,7 +45,7 @@ def version(definition="1", **service):
 def test_a_job_is_finished_if_it_has_succeeded_by_itself(app, monkeypatch, service, code, stopped_at, is_finished):
     container = {"Id": "1", "Status": f"Exited ({code})", "Labels": {SERVICE_LABEL: "a", DEFINITION_LABEL: "1"}}
     times = {"StartedAt": "2025-12-31T00:00:00Z", "FinishedAt": "2026-01-01T00:00:00Z"}
-    monkeypatch.setattr(runtime, "engine", lambda method, path: {"State": times})
+    monkeypatch.setattr(docker_api, "engine", lambda method, path: {"State": times})
     monkeypatch.setattr(app, "containers", lambda: [container])
     if stopped_at:
         with open(f"{layout.APP_VERSIONS}/shop/stops", "w", encoding="ascii") as file:
@@ -65,14 +65,14 @@ def test_an_app_waits_for_its_disk_its_data_and_its_device(app, tmp_path, monkey
     needy = version(volumes=[mount], devices=[f"{tmp_path}/ttyUSB0:/dev/ttyUSB0"])
 
     (disk / "photos").mkdir(parents=True)  # on the card, below the mount point
-    assert "mount" in app.missing_requirement(needy).hint
+    assert "mount" in gate.missing_requirement(app, needy).hint
     mounted[str(disk)] = "ext4"
     (disk / "photos").rmdir()
-    assert "rpiomega restore app shop" in app.missing_requirement(needy).hint
+    assert "rpiomega restore app shop" in gate.missing_requirement(app, needy).hint
     (disk / "photos").mkdir()
-    assert "ttyUSB0" in app.missing_requirement(needy).message
+    assert "ttyUSB0" in gate.missing_requirement(app, needy).message
     (tmp_path / "ttyUSB0").touch()
-    assert app.missing_requirement(needy) is None
+    assert gate.missing_requirement(app, needy) is None
 
 
 def test_a_boot_restores_a_directory_of_the_system_but_waits_for_a_socket(app, tmp_path, monkeypatch):
@@ -81,21 +81,21 @@ def test_a_boot_restores_a_directory_of_the_system_but_waits_for_a_socket(app, t
     bus = tmp_path / "bus"
     usual = version(volumes=[{"type": "bind", "source": str(path), "target": str(path)} for path in (cache, bus)])
     bus.touch()
-    app.open_gate(usual)
+    gate.open_gate(app, usual)
 
     cache.rmdir()
     bus.unlink()
     with pytest.raises(Failure, match=str(bus)):
-        app.open_gate(usual)
+        gate.open_gate(app, usual)
     bus.touch(exist_ok=False)
-    app.open_gate(usual)
+    gate.open_gate(app, usual)
     assert cache.is_dir()
 
 
 def test_a_directory_in_place_of_the_time_zone_is_replaced(app, tmp_path):
     stand_in = tmp_path / "APP_RUNTIME/shop/timezone"
     stand_in.mkdir()
-    app.open_gate(version())
+    gate.open_gate(app, version())
     assert stand_in.is_file()
 
 
@@ -103,15 +103,15 @@ def test_a_directory_in_place_of_the_time_zone_is_replaced(app, tmp_path):
 def test_a_stopped_service_reports_a_pruned_image(app, monkeypatch, image):
     app.update_data_state(stopped=["a"])
     monkeypatch.setattr(app, "containers", list)
-    monkeypatch.setattr(runtime, "image", lambda name: image)
+    monkeypatch.setattr(docker_api, "image", lambda name: image)
     state = inspection.state(app, version()).services["a"]
     assert (state.state, bool(state.error)) == (STOPPED, image is None)
 
 
 def test_a_container_cannot_lead_a_mount_out_of_the_apps_folder(app, tmp_path):
     (tmp_path / "APP_DATA/shop/project").symlink_to("/etc")
-    assert app.missing_requirement(
-        version(volumes=[{"type": "bind", "source": f"{app.folder}/project", "target": "/data"}])
+    assert gate.missing_requirement(
+        app, version(volumes=[{"type": "bind", "source": f"{app.folder}/project", "target": "/data"}])
     )
 
 
@@ -120,7 +120,7 @@ def test_a_container_that_restarts_between_two_requests_has_not_ended(app, monke
     listed = {"Id": "1", "State": "restarting", "Status": "Restarting (1)", "Ports": [], "Labels": labels}
     state = {"Running": True, "Restarting": False, "ExitCode": 0, "Error": "", "OOMKilled": False}
     monkeypatch.setattr(app, "containers", lambda: [listed])
-    monkeypatch.setattr(runtime, "engine", lambda *_: {"State": {**state, "FinishedAt": "2026-01-01T00:00:00Z"}})
+    monkeypatch.setattr(docker_api, "engine", lambda *_: {"State": {**state, "FinishedAt": "2026-01-01T00:00:00Z"}})
     assert inspection.state(app, version()).services["a"].state == RESTARTING
 
 
@@ -157,9 +157,9 @@ def test_a_service_gets_the_resolver_if_it_can_reach_it_and_keeps_its_own_settin
 )
 def test_the_ca_of_an_image_or_a_mount_is_not_replaced(tmp_path, monkeypatch, variable, target, left_out):
     monkeypatch.setattr(local_names, "CA", str(tmp_path))
-    monkeypatch.setattr(runtime, "image", {"web@sha256:1": {"Config": {"Env": [f"{variable}=/own.pem"]}}}.get)
+    monkeypatch.setattr(docker_api, "image", {"web@sha256:1": {"Config": {"Env": [f"{variable}=/own.pem"]}}}.get)
     pinned = version(image="web@sha256:1", volumes=[{"type": "tmpfs", "target": target}])
-    written = AppVersion.from_text(runtime._compose_file(tags.applied_to(pinned)))
+    written = AppVersion.from_text(running_file.render(tags.applied_to(pinned)))
     assert local_names.VARIABLES.keys() - written.services["a"]["environment"].keys() == {left_out}
 
 

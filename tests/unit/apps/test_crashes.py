@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from omega.apps.model.naming import APP_LABEL, SERVICE_LABEL, SUPERVISOR_LABEL
-from omega.apps.run import crashes, runtime
+from omega.apps.run import crashes, docker_api
 from omega.apps.run.crashes import Crashes
 from omega.plans.operations import not_deployed
 from omega.system import dockerd, local_api
@@ -38,7 +38,7 @@ def test_only_the_last_crash_counts_and_only_a_supervisor_is_quoted(monkeypatch,
     containers = [{"Id": "1", "Labels": labels, "Status": status} for status in statuses]
     frame = b"\2\0\0\0" + (len(line) + 1).to_bytes(4, "big") + f"{line}\n".encode()
     response = local_api.Response(200, frame.decode(errors="replace"), None)
-    monkeypatch.setattr(runtime, "containers", lambda: containers)
+    monkeypatch.setattr(docker_api, "containers", lambda: containers)
     monkeypatch.setattr(local_api, "request", lambda *_: response)
     assert crashes.read() == expected
 

@@ -9,7 +9,8 @@ import pytest
 from omega.apps.images import durable_pull, registry
 from omega.apps.images.registry_errors import WITHDRAWN, RegistryProblem
 from omega.apps.model.version import AppVersion
-from omega.apps.run.runtime import App, AppError
+from omega.apps.run.docker_api import AppError
+from omega.apps.run.runtime import App
 from omega.system import files, layout, local_api
 
 LAYERS = {"first": ["base", "one"], "next": ["base", "two"]}

@@ -3,7 +3,7 @@
 import pytest
 
 from omega.apps.model.naming import APP_LABEL, SERVICE_LABEL
-from omega.apps.run import oom_kills, runtime
+from omega.apps.run import docker_api, oom_kills
 from omega.apps.run.oom_kills import OomKill
 from omega.system import dockerd
 
@@ -40,7 +40,7 @@ def record(cgroup, constraint="NONE", age=60, priority=6):
 def test_a_kill_is_attributed_to_its_container(monkeypatch, line, expected):
     monkeypatch.setattr(oom_kills, "_records", lambda: ["6,980,1,-;eth0: renamed from veth1\n", line])
     monkeypatch.setattr(oom_kills.time, "monotonic", lambda: NOW)
-    monkeypatch.setattr(runtime, "containers", lambda: CONTAINERS)
+    monkeypatch.setattr(docker_api, "containers", lambda: CONTAINERS)
     assert oom_kills.read() == expected
 
 

@@ -13,7 +13,7 @@ from omega.apps.model import validation
 from omega.apps.model.mounts import Mount
 from omega.apps.model.permissions import ROOT, Footprint, compare, is_root
 from omega.apps.records.record_store import AppRecord, AppRoutes, StackRecord
-from omega.plans import gate, permission_summary
+from omega.plans import approval, permission_summary
 from rpiomega import site as sites
 from rpiomega.apps.cluster import site_facts
 from rpiomega.apps.deploy.consent import Grants
@@ -396,9 +396,9 @@ def test_a_restore_does_not_share_a_route_again(project, site):
     entry_points = "traefik.http.routers.b.entryPoints"
     loaded = project(f"x-ingress: {{name: a, port: 80, public: true}}, expose: [80], labels: [{entry_points}=public]")
     shared = routed(loaded, site)
-    assert gate.admit(SimulatedCluster(), shared, shared).record == shared
+    assert approval.admit(SimulatedCluster(), shared, shared).record == shared
 
-    restored = gate.admit(SimulatedCluster(), routed(project(""), site), shared).record
+    restored = approval.admit(SimulatedCluster(), routed(project(""), site), shared).record
     assert "public" not in restored.routes.entries[0]
     assert restored.routes.labels[entry_points] == "websecure"
     assert restored.permissions == {}

@@ -6,7 +6,7 @@ import pytest
 
 from omega.apps.images import registry, tags, unused
 from omega.apps.model.version import AppVersion
-from omega.apps.run import replicas, runtime
+from omega.apps.run import docker_api, replicas, runtime
 from omega.system import clock, layout, local_api
 
 OLD = "ghcr.io/me/shop@sha256:1"
@@ -31,12 +31,12 @@ def is_removed(monkeypatch, tmp_path):
         monkeypatch.setattr(local_api, "request", request)
         monkeypatch.setattr(clock, "synchronised", lambda: True)
         monkeypatch.setattr(registry, "own_logins", dict)
-        monkeypatch.setattr(runtime, "image", lambda name: {"Id": name})
+        monkeypatch.setattr(docker_api, "image", lambda name: {"Id": name})
         monkeypatch.setattr(runtime, "versions", lambda: installed)
         monkeypatch.setattr(replicas, "versions", lambda: [copy.to_text() for copy in copies])
         image = {"Id": OLD, "RepoTags": names, "RepoDigests": [OLD], "Size": 1}
-        monkeypatch.setattr(runtime, "containers", list)
-        monkeypatch.setattr(runtime, "engine", lambda *_: [image])
+        monkeypatch.setattr(docker_api, "containers", list)
+        monkeypatch.setattr(docker_api, "engine", lambda *_: [image])
         result = unused.prune(days, test=True, record=str(tmp_path / "record"))
         return bool(result["removed"])
 

@@ -11,7 +11,7 @@ import pytest
 from omega.apps.model import mounts, naming
 from omega.apps.model.state import DataState
 from omega.apps.model.version import AppVersion
-from omega.apps.run import runtime
+from omega.apps.run import docker_api
 from omega.apps.run.runtime import App
 from omega.apps.sealed import copies, definition, expiry, resources, route
 from omega.backup.restore import app_copy, app_data, app_drill
@@ -30,7 +30,7 @@ def node(tmp_path, monkeypatch):
     for name in ("APP_DATA", "APP_RUNTIME", "APP_VERSIONS", "SEALED_COPIES"):
         monkeypatch.setattr(layout, name, str(tmp_path / name))
     monkeypatch.setattr(events, "PATH", str(tmp_path / "events"))
-    monkeypatch.setattr(runtime, "containers", lambda *labels: [])
+    monkeypatch.setattr(docker_api, "containers", lambda *labels: [])
 
 
 def bind(source, **options):

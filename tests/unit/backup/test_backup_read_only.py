@@ -11,7 +11,7 @@ from omega.backup import facts
 from omega.backup.plan import plan
 from omega.backup.settings import BackupSettings
 from omega.plans import read_only
-from omega.plans.deploy import ask_read_only
+from omega.plans.read_only import with_answers
 from omega.system import compose_file
 from rpiomega.apps.deploy.decision import read_only_defaults
 
@@ -25,7 +25,7 @@ def version_of(*paths, name="gallery", writable=()):
 def answers(version, old=None, neighbours=(), shares=(), answer=None):
     cluster = SimpleNamespace(ask=lambda _, default: default if answer is None else answer, say=lambda _: None)
     defaults, new = read_only_defaults(version, old, neighbours, shares)
-    return ask_read_only(cluster, replace(version, read_only_backups=defaults), new)
+    return with_answers(cluster, replace(version, read_only_backups=defaults), new)
 
 
 def plan_for(version, monkeypatch, mounts=None, is_app=True, **settings):

@@ -8,8 +8,8 @@ import pytest
 
 from omega.apps.model import naming
 from omega.apps.run import lease, node_health, start_failure
+from omega.apps.run.docker_api import AppError
 from omega.apps.run.node_health import ENGINE, STORAGE, NodeHealth, Verdict
-from omega.apps.run.runtime import AppError
 from omega.health.monitoring import prober, probes
 from omega.system import dockerd, layout, timer
 

@@ -9,7 +9,7 @@ from omega.apps.images import tag_history
 from omega.apps.images.tag_history import TagObservation
 from omega.master.unattended import policy
 from omega.master.unattended.policy import Candidate
-from omega.plans.gate import restored_record
+from omega.plans.approval import restored_record
 from omega.system.errors import BadInput
 from rpiomega.apps.deploy.spec import wants_auto_update
 from rpiomega.apps.project import compose

@@ -15,7 +15,7 @@ from omega.apps.migrate.answers import PortAnswer
 from omega.apps.model.naming import PROJECT_LABEL, SERVICE_LABEL
 from omega.apps.model.trees import Tree
 from omega.apps.model.version import AppVersion
-from omega.apps.run import release, runtime
+from omega.apps.run import docker_api, release
 from omega.system import layout
 from omega.system.errors import Failure
 
@@ -72,7 +72,7 @@ def engine(tmp_path, monkeypatch):
     engine = Engine()
     monkeypatch.setattr(layout, "ORIGINALS", str(tmp_path / "originals"))
     monkeypatch.setattr(originals, "engine", engine.request)
-    monkeypatch.setattr(runtime, "containers", engine.listed)
+    monkeypatch.setattr(docker_api, "containers", engine.listed)
     monkeypatch.setattr("os.sync", lambda: None)
     return engine
 

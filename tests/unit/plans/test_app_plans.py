@@ -32,6 +32,7 @@ from omega.apps.records.record_store import StackRecord
 from omega.apps.run.preflight import NodeReport
 from omega.apps.run.release import Activation
 from omega.apps.run.replicas import AUTO
+from omega.plans.approval import admit, restored_record
 from omega.plans.deploy import (
     DeployFacts,
     ask_uses,
@@ -44,7 +45,6 @@ from omega.plans.deploy import (
     with_removed,
 )
 from omega.plans.facts import read_running_state, reconcile, resolve_images, with_declared_volumes
-from omega.plans.gate import admit, restored_record
 from omega.plans.remove import RemovalFacts, plan_removal
 from omega.plans.restore import AppRestoreOptions, prepare
 from omega.plans.update import UpdateOptions, gather_app, gather_stack, plan_update

@@ -11,8 +11,9 @@ from simulated_managers import TIMING, Cluster, DirectoryPool
 
 from omega.apps.model import naming
 from omega.apps.run import journal, lease, replicas
+from omega.apps.run.docker_api import AppError
 from omega.apps.run.replicas import AUTO, MANUAL, Loss, PoolState, ReplicaState
-from omega.apps.run.runtime import App, AppError
+from omega.apps.run.runtime import App
 from omega.health.monitoring import collector
 from omega.ingress import daemon as names
 from omega.system import events, layout

@@ -15,7 +15,7 @@ from omega.apps.model import naming
 from omega.apps.model.version import AppVersion
 from omega.apps.records import record_store
 from omega.apps.records.record_store import AppRecord, StackRecord
-from omega.apps.run import lease, placement, release, replicas, runtime
+from omega.apps.run import docker_api, lease, placement, release, replicas
 from omega.apps.run.placement import NodeDetails, SwarmListing
 from omega.cluster import damage, swarm_objects
 from omega.cluster.services.service_states import wait_for_services
@@ -337,7 +337,7 @@ def test_no_standby_takes_over_with_its_copy_from_before_a_rebuild(tmp_path, mon
         return process.Result(0)
 
     monkeypatch.setattr(process, "logged", run)
-    monkeypatch.setattr(runtime, "engine", lambda *_: [])
+    monkeypatch.setattr(docker_api, "engine", lambda *_: [])
 
     on_node.set_state_aside(board)
     assert TransferState("diary").copy_age() is None

@@ -17,7 +17,7 @@ from omega.board.mark import Mark
 from omega.board.network.renumbering import MarkRenumbering, Uplink, probe_addresses, read_uplink
 from omega.board.network.static_address import ConfigureNetwork, NetworkResult
 from omega.cluster.membership import Membership, read_membership
-from omega.plans import gate
+from omega.plans import approval
 from omega.plans import renumber as plan
 from rpiomega.apps import lock, records
 from rpiomega.errors import NodeError, NodesFailed, Refused
@@ -255,7 +255,7 @@ def test_a_record_follows_and_its_version_keeps_its_id():
 
 def test_a_rollback_stays_in_the_new_network_and_a_second_move_follows():
     moved = plan.renumbered(shop(), f"{NEW}.53", CHANGES)
-    assert running(gate.restored_record(shop(), moved).version) == FOLLOWED
+    assert running(approval.restored_record(shop(), moved).version) == FOLLOWED
     back = plan.renumbered(moved, f"{OLD}.53", {new: old for old, new in CHANGES.items()})
     assert back.version == shop().version
 

@@ -9,9 +9,10 @@ import pytest
 from fake_app import APP
 
 from omega.apps.model import naming
-from omega.apps.run import lease, placement, preflight, replicas, runtime
+from omega.apps.run import docker_api, lease, placement, preflight, replicas
+from omega.apps.run.docker_api import AppError
 from omega.apps.run.replicas import AUTO, PoolState, ReplicaState
-from omega.apps.run.runtime import App, AppError
+from omega.apps.run.runtime import App
 from omega.replication import fence, host, pool
 from omega.system import dockerd, layout
 from omega.system.service_data import HERE
@@ -44,12 +45,12 @@ def specs(monkeypatch):
 
     monkeypatch.setattr(host, "engine", engine)
     monkeypatch.setattr(placement, "engine", engine)
-    monkeypatch.setattr(runtime, "engine", engine)
+    monkeypatch.setattr(docker_api, "engine", engine)
     monkeypatch.setattr(lease, "is_held", lambda _: True)
     monkeypatch.setattr(App, "pull", pull)
-    monkeypatch.setattr(runtime, "image", lambda name: {"Architecture": name})
+    monkeypatch.setattr(docker_api, "image", lambda name: {"Architecture": name})
     monkeypatch.setattr(preflight, "port_conflicts", lambda _: [])
-    monkeypatch.setattr(runtime, "restore_supervisor_image", lambda: None)
+    monkeypatch.setattr(docker_api, "restore_supervisor_image", lambda: None)
     return specs
 
 

@@ -11,7 +11,7 @@ from fake_app import APP, LAST_WRITE
 from simulated_managers import TIMING, Cluster, DirectoryPool
 
 from omega.apps.model import naming
-from omega.apps.run import journal, lease
+from omega.apps.run import gate, journal, lease
 from omega.apps.run.replicas import AUTO, MANUAL, ReplicationError
 from omega.replication import host, pool
 from omega.system import events, files, mounts, process
@@ -133,7 +133,7 @@ def test_the_app_does_not_start_after_its_lease_even_if_the_data_is_still_mounte
     version = a.app.installed()
     a.gate.rmdir()
     with a.active():
-        assert a.app.missing_requirement(version) is None
+        assert gate.missing_requirement(a.app, version) is None
         cluster.now += TIMING.lease
         with pytest.raises(Failure, match="lease"):
             a.app.start(version)

@@ -23,7 +23,7 @@ from omega.apps.data.file_stream import DIRECTORY, FILE, PERMISSIONS, CopySummar
 from omega.apps.data.model import ASIDE, REPLACED, Checkpoint
 from omega.apps.model import mounts, naming
 from omega.apps.model.trees import Tree
-from omega.apps.run import runtime
+from omega.apps.run import docker_api, gate, runtime
 from omega.apps.run.runtime import App
 from omega.system import service_data
 from omega.system.errors import Refused
@@ -134,7 +134,7 @@ class MountAccess:
         """`rpiomega stop` leaves the gate open. An app that cannot start may need just this write."""
         if os.path.isdir(naming.gate_of(self.app.name)) or os.path.exists(self.app.error_file):
             return False
-        return not self.app.missing_requirement(self._version)
+        return not gate.missing_requirement(self.app, self._version)
 
     def _require_lease(self) -> None:
         if self._version.replicate and not self.app.is_leased():
@@ -143,7 +143,7 @@ class MountAccess:
 
 
 def _volume_directory(name: str) -> str:
-    volume = runtime.engine("GET", f"/volumes/{quote(name)}")
+    volume = docker_api.engine("GET", f"/volumes/{quote(name)}")
     if not volume:
         raise Refused("no_volume", f"volume {name} does not exist", "rpiomega status")
     if directory := service_data.bound_folder(volume["Options"] or {}):

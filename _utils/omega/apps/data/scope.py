@@ -16,7 +16,7 @@ from omega.apps.model import naming, ownership
 from omega.apps.model.ownership import LIBRARY, OWN, Claim
 from omega.apps.model.trees import Tree, common, covered
 from omega.apps.model.version import AppVersion
-from omega.apps.run import requirements, runtime
+from omega.apps.run import docker_api, requirements, runtime
 from omega.system import files, layout, mounts, service_data
 from omega.system.errors import Failure
 from omega.system.service_data import DISPOSABLE, SHARED, within
@@ -189,7 +189,7 @@ def foreign_claims(app: str) -> list[Claim]:
 
 
 def _of_containers(app: str) -> Iterator[Claim]:
-    for container in runtime.containers():
+    for container in docker_api.containers():
         if naming.is_original(container) or container["Labels"].get(naming.PROJECT_LABEL) == app:
             continue
         if {naming.APP_LABEL, naming.SUPERVISOR_LABEL} & container["Labels"].keys():
@@ -269,7 +269,7 @@ def _remote_volumes(version: AppVersion) -> list[str]:
 
 def directory_of(name: str) -> str:
     """Return the directory of a Docker volume; "" if it is absent, or mounts a share or a device."""
-    volume = runtime.engine("GET", f"/volumes/{quote(name)}")
+    volume = docker_api.engine("GET", f"/volumes/{quote(name)}")
     if not volume or volume.get("Driver", "local") != "local":
         return ""
     directory = service_data.bound_folder(volume["Options"]) if volume["Options"] else volume["Mountpoint"]

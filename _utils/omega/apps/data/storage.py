@@ -15,7 +15,8 @@ from omega.apps.model import naming
 from omega.apps.model.trees import outermost
 from omega.apps.model.version import AppVersion
 from omega.apps.run import replicas
-from omega.apps.run.runtime import STATE_FILE, App, AppError, absent_disk, engine
+from omega.apps.run.docker_api import AppError, engine
+from omega.apps.run.runtime import STATE_FILE, App, absent_disk
 from omega.system import dockerd, files, job, layout, mounts, process
 from omega.system.errors import Failure
 from omega.system.polling import until_clear

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping
 from urllib.parse import quote
 
 from omega.apps.migrate.survey import AbsolutePath
-from omega.apps.run import runtime
+from omega.apps.run import docker_api
 from omega.system import dockerd, service_data
 from omega.system.errors import Refused
 from omega.system.schema import Name
@@ -23,7 +23,7 @@ def unmounted(paths: Iterable[str], mounted: Iterable[str], labels: Mapping[str,
 def find_nodes(service: str) -> list[Name]:
     """On a manager, return the NodeIDs of a service's running tasks."""
     filters = quote(json.dumps({"service": [service], "desired-state": ["running"]}))
-    tasks = runtime.engine("GET", f"/tasks?filters={filters}") or []
+    tasks = docker_api.engine("GET", f"/tasks?filters={filters}") or []
     return sorted({task["NodeID"] for task in tasks if task["Status"]["State"] in ("starting", "running")})
 
 
@@ -46,7 +46,7 @@ def preserve(stack: str, service: str, volumes: dict[str, str]) -> None:
         if target not in volumes:
             continue
         request = {"Name": volumes[target], "Labels": {dockerd.STACK_NAME: stack}}
-        destination = runtime.engine("POST", "/volumes/create", request)["Mountpoint"]
+        destination = docker_api.engine("POST", "/volumes/create", request)["Mountpoint"]
         if not os.listdir(destination):
             moves[directory] = destination
         elif os.listdir(directory):  # else an interrupted command has moved it
@@ -61,11 +61,11 @@ def preserve(stack: str, service: str, volumes: dict[str, str]) -> None:
 def _directories(service: str) -> dict[str, str]:
     """Return {container path: directory} of the anonymous volumes of a service's running container."""
     directories = {}
-    for container in runtime.containers(f"{dockerd.SERVICE_NAME}={service}"):
+    for container in docker_api.containers(f"{dockerd.SERVICE_NAME}={service}"):
         if container["State"] not in ("running", "paused"):
             continue
         for mount in container["Mounts"]:
             if service_data.is_anonymous(mount.get("Name", "")):
-                volume = runtime.engine("GET", f"/volumes/{mount['Name']}")
+                volume = docker_api.engine("GET", f"/volumes/{mount['Name']}")
                 directories[os.path.normpath(mount["Destination"])] = volume["Mountpoint"]
     return directories

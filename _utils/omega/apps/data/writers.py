@@ -7,7 +7,8 @@ from collections.abc import Collection, Iterator
 
 from omega.apps.model.naming import SERVICE_LABEL
 from omega.apps.model.version import AppVersion
-from omega.apps.run.runtime import App, AppError, engine
+from omega.apps.run.docker_api import AppError, engine
+from omega.apps.run.runtime import App
 
 
 class Writers:

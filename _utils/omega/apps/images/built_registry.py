@@ -13,7 +13,7 @@ from omega.agent.step import Diff, Step
 from omega.apps.data.model import LIFETIME
 from omega.apps.images import registry
 from omega.apps.model import built_images, image_names
-from omega.apps.run import runtime
+from omega.apps.run import docker_api
 from omega.system import dockerd, files, formats, layout, local_api, process, swarm_conflicts, systemctl
 from omega.system.errors import Failure
 from omega.system.files import discard_tree, remove_tree
@@ -127,8 +127,8 @@ def delete_pull_password(board: Board) -> bool:
 
 def renew_service_logins() -> None:
     """On a manager: give its login to the services that have a built image. Swarm restarts no running task for that."""
-    tasks = runtime.engine("GET", "/tasks")
-    for service in runtime.engine("GET", "/services"):
+    tasks = docker_api.engine("GET", "/tasks")
+    for service in docker_api.engine("GET", "/services"):
         own_tasks = [task for task in tasks if task["ServiceID"] == service["ID"]]
         if image_names.is_built(_image_of(service)) and not _has_finished(own_tasks):
             swarm_conflicts.retry(functools.partial(_send_login, service["ID"]))
@@ -146,7 +146,7 @@ def _has_finished(tasks: list[dict[str, Any]]) -> bool:
 
 
 def _send_login(service_id: str) -> None:
-    service = runtime.engine("GET", f"/services/{service_id}")
+    service = docker_api.engine("GET", f"/services/{service_id}")
     name = service["Spec"]["Name"]
     login = registry.own_logins().get(image_names.login_key(_image_of(service)))
     if not login:

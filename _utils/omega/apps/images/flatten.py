@@ -10,7 +10,7 @@ import tempfile
 from collections.abc import Iterator
 from typing import Any
 
-from omega.apps.run import runtime
+from omega.apps.run import docker_api
 from omega.system import files, process
 from omega.system.errors import Failure
 
@@ -21,7 +21,7 @@ _HEALTH_TIMES = {"Interval": "interval", "Timeout": "timeout", "StartPeriod": "s
 @contextlib.contextmanager
 def build_context(image: str) -> Iterator[str]:
     """Yield a temporary directory with a Dockerfile and the image's files. Raise Failure."""
-    found = runtime.image(image)
+    found = docker_api.image(image)
     if not found:
         raise Failure(f"this node does not have the image {image}", "start the app once")
     with tempfile.TemporaryDirectory(prefix="rpiomega-export-", dir="/var/tmp") as scratch:
@@ -29,11 +29,11 @@ def build_context(image: str) -> Iterator[str]:
         archive = f"{context}/rootfs.tar"
         os.mkdir(context)
         files.write(f"{context}/Dockerfile", dockerfile(found["Config"] or {}))
-        container = runtime.engine("POST", "/containers/create", {"Image": found["Id"], "Cmd": ["never-started"]})
+        container = docker_api.engine("POST", "/containers/create", {"Image": found["Id"], "Cmd": ["never-started"]})
         try:
             result = process.run(["docker", "export", "--output", archive, container["Id"]], EXPORT_TIMEOUT)
         finally:
-            runtime.engine("DELETE", f"/containers/{container['Id']}?v=true")
+            docker_api.engine("DELETE", f"/containers/{container['Id']}?v=true")
         if result.returncode:
             raise Failure(f"cannot save the image {image}: {result.error}", "see `df -h /var/tmp`")
         os.chmod(archive, 0o644)  # the owner of the exported folder builds it

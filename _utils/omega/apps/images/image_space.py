@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 from omega.apps.images.registry_errors import DISK_FULL
 from omega.apps.images.remote_image import RemoteImage
-from omega.apps.run.runtime import engine
+from omega.apps.run.docker_api import engine
 from omega.system import containerd, files, units
 from omega.system.errors import Refused
 

@@ -11,7 +11,7 @@ from typing import Annotated, Any, Optional
 from omega.apps.images import image_space, image_versions, registry, remote_image, tags, unused
 from omega.apps.images.registry_errors import NO_PLATFORM, RegistryProblem
 from omega.apps.model.version import AppVersion
-from omega.apps.run import runtime
+from omega.apps.run import docker_api
 from omega.apps.run.runtime import App
 from omega.system.schema import Matches
 
@@ -64,10 +64,10 @@ def _resolve(image: str, logins: dict[str, Any]) -> Resolution:
     try:
         manifest = registry.read_manifest(image, logins)
     except registry.RegistryError as error:
-        local = runtime.image(image)
+        local = docker_api.image(image)
         is_local = bool(local) and not tags.is_managed(image, local["Id"])
         return Resolution(problem=error.problem, is_local=is_local)
-    architecture = runtime.engine("GET", "/version")["Arch"]
+    architecture = docker_api.engine("GET", "/version")["Arch"]
     if manifest.architectures and not any(can_run(architecture, offered) for offered in manifest.architectures):
         detail = f"it is for {', '.join(manifest.architectures)}, not {architecture}"
         return Resolution(manifest.digest, RegistryProblem(NO_PLATFORM, detail))
@@ -87,8 +87,8 @@ def read_logins(keys: list[str]) -> dict[str, Any]:
 def pull(version: AppVersion) -> dict[str, ImageFacts]:
     """Have this node's Compose validate a version, pull its images if they fit, and `inspect` them. Raise Failure."""
     app = App(version.name)
-    runtime.restore_supervisor_image()
-    if not all(runtime.image(image) for image in version.images):
+    docker_api.restore_supervisor_image()
+    if not all(docker_api.image(image) for image in version.images):
         missing = _read_missing(version.images, version.logins)
         if image_space.shortage(missing):
             image_space.require(missing, _reclaimable(version.images))  # remove nothing in vain
@@ -104,10 +104,10 @@ def pull(version: AppVersion) -> dict[str, ImageFacts]:
 
 def foreign_architecture(service: dict[str, Any]) -> RegistryProblem | None:
     """Return why this node cannot run the image that it has for a service, or None. Not all registries tell before."""
-    built_for = (runtime.image(service["image"]) or {}).get("Architecture")
+    built_for = (docker_api.image(service["image"]) or {}).get("Architecture")
     if not built_for or "platform" in service:
         return None
-    architecture = runtime.engine("GET", "/version")["Arch"]
+    architecture = docker_api.engine("GET", "/version")["Arch"]
     if can_run(architecture, built_for):
         return None
     return RegistryProblem(NO_PLATFORM, f"it is for {built_for}, not {architecture}")
@@ -115,7 +115,7 @@ def foreign_architecture(service: dict[str, Any]) -> RegistryProblem | None:
 
 def check_space(images: list[str], logins: dict[str, Any]) -> None:
     """Raise Refused (``disk_full``) unless the images that this node lacks would fit in place of its unused ones."""
-    if all(runtime.image(image) for image in images):
+    if all(docker_api.image(image) for image in images):
         return
     missing = _read_missing(images, logins)
     if image_space.shortage(missing):
@@ -128,7 +128,7 @@ def _reclaimable(needed: list[str]) -> int:
 
 def _read_missing(images: list[str], logins: dict[str, Any]) -> list[remote_image.RemoteImage]:
     """Return those of the images that this node lacks, as far as their registries describe them."""
-    found = [remote_image.read(image, logins) for image in images if not runtime.image(image)]
+    found = [remote_image.read(image, logins) for image in images if not docker_api.image(image)]
     return [image for image in found if image]
 
 
@@ -143,7 +143,7 @@ def inspect(images: list[str], logins: dict[str, Any]) -> dict[str, ImageFacts]:
 
 def inspect_local(images: list[str]) -> dict[str, ImageFacts]:
     """Return the facts of those images that this node has."""
-    return {name: _facts(name, image["Config"]) for name in images if (image := runtime.image(name))}
+    return {name: _facts(name, image["Config"]) for name in images if (image := docker_api.image(name))}
 
 
 def _facts(name: str, config: dict[str, Any]) -> ImageFacts:

@@ -25,7 +25,7 @@ from urllib.parse import urlencode, urlsplit
 
 from omega.apps.images import registry
 from omega.apps.model import image_names
-from omega.apps.run.runtime import engine
+from omega.apps.run.docker_api import engine
 from omega.system import schema
 
 TIMEOUT = 10  # seconds

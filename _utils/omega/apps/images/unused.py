@@ -22,7 +22,7 @@ from omega.apps.images import registry, registry_errors, tags
 from omega.apps.images.registry_errors import RegistryProblem
 from omega.apps.model import built_images, image_names, naming
 from omega.apps.model.version import AppVersion
-from omega.apps.run import journal, replicas, runtime
+from omega.apps.run import docker_api, journal, replicas, runtime
 from omega.system import clock, files, job, layout
 
 RECORD = "/var/lib/rpiomega/docker-unused.json"
@@ -128,20 +128,20 @@ def _versions() -> list[AppVersion]:
 
 
 def _images_of_services() -> list[str]:
-    if not runtime.engine("GET", "/info")["Swarm"].get("ControlAvailable"):
+    if not docker_api.engine("GET", "/info")["Swarm"].get("ControlAvailable"):
         return []
-    specs = [service["Spec"]["TaskTemplate"].get("ContainerSpec") for service in runtime.engine("GET", "/services")]
+    specs = [service["Spec"]["TaskTemplate"].get("ContainerSpec") for service in docker_api.engine("GET", "/services")]
     return [spec["Image"] for spec in specs if spec]
 
 
 def _unused(versions: list[AppVersion], needed: list[str]) -> list[Image]:
     """Return the images other than those of any container, of these versions, of the supervisor, and `needed`."""
-    used = {container["ImageID"] for container in runtime.containers()}
+    used = {container["ImageID"] for container in docker_api.containers()}
     names = {version.located(image) for version in versions for image in version.images}
     for name in {*names, *needed, naming.SUPERVISOR_IMAGE}:
-        if image := runtime.image(name):
+        if image := docker_api.image(name):
             used.add(image["Id"])
-    return [image for image in runtime.engine("GET", "/images/json") if image["Id"] not in used]
+    return [image for image in docker_api.engine("GET", "/images/json") if image["Id"] not in used]
 
 
 def _read(record: str) -> dict[str, float]:
@@ -200,7 +200,7 @@ def _remove(image: Image) -> str:
     """Remove an image by removing all its names. Return the error message, or "" on success."""
     try:
         for name in _names(image):  # removing a repository's last tag also removes its digests
-            runtime.engine("DELETE", f"/images/{quote(name)}")
-    except runtime.AppError as error:
+            docker_api.engine("DELETE", f"/images/{quote(name)}")
+    except docker_api.AppError as error:
         return f"cannot be removed: {error.message}"
     return ""

@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 
 from omega.apps.images.images import tcp_ports
 from omega.apps.model.naming import PROJECT_LABEL, SERVICE_LABEL
-from omega.apps.run import ports, runtime, sockets, urls
+from omega.apps.run import docker_api, ports, sockets, urls
 from omega.system import job
 from omega.system.polling import TimedOut, until
 from omega.system.schema import Name
@@ -80,11 +80,11 @@ def compare(expected: list[PortAnswer], found: dict[tuple[str, int], PortAnswer]
 
 
 def _probe(project: str) -> dict[tuple[str, int], PortAnswer]:
-    listed = runtime.containers(f"{PROJECT_LABEL}={project}", "com.docker.compose.oneoff=False")
+    listed = docker_api.containers(f"{PROJECT_LABEL}={project}", "com.docker.compose.oneoff=False")
     requests = []
     with ThreadPoolExecutor(8) as workers:
         for item in listed:
-            container = runtime.engine("GET", f"/containers/{item['Id']}/json")
+            container = docker_api.engine("GET", f"/containers/{item['Id']}/json")
             if container and container["State"]["Running"]:
                 requests += [workers.submit(_ask, container, port) for port in _fixed_ports(container)]
     answers = [request.result() for request in requests]
@@ -125,7 +125,7 @@ def address_of(container: dict[str, Any]) -> str:
     if mode == "host":
         return "127.0.0.1"
     if mode.startswith("container:"):
-        owner = runtime.engine("GET", f"/containers/{mode.removeprefix('container:')}/json")
+        owner = docker_api.engine("GET", f"/containers/{mode.removeprefix('container:')}/json")
         return address_of(owner) if owner else ""
     networks = container["NetworkSettings"]["Networks"]
     return next((networks[name]["IPAddress"] for name in sorted(networks) if networks[name].get("IPAddress")), "")

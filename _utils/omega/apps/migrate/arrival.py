@@ -12,7 +12,8 @@ from omega.apps.migrate.survey import AbsolutePath
 from omega.apps.model.trees import Tree
 from omega.apps.model.version import AppVersion
 from omega.apps.run import release
-from omega.apps.run.runtime import App, engine
+from omega.apps.run.docker_api import engine
+from omega.apps.run.runtime import App
 from omega.system import files
 from omega.system.errors import Failure
 

@@ -19,8 +19,8 @@ from urllib.parse import quote
 
 from omega.apps.migrate.answers import PortAnswer
 from omega.apps.model.naming import APP_LABEL, PROJECT_LABEL, SERVICE_LABEL
-from omega.apps.run import runtime
-from omega.apps.run.runtime import engine
+from omega.apps.run import docker_api
+from omega.apps.run.docker_api import engine
 from omega.system import files, formats, layout, schema
 from omega.system.errors import Failure
 from omega.system.schema import Matches, Name
@@ -73,7 +73,7 @@ def list_stopped() -> list[str]:
 
 def containers_of(project: str) -> list[dict[str, Any]]:
     """Return the details of the containers that plain Compose has created for a project."""
-    listed = runtime.containers(f"{PROJECT_LABEL}={project}", "com.docker.compose.oneoff=False")
+    listed = docker_api.containers(f"{PROJECT_LABEL}={project}", "com.docker.compose.oneoff=False")
     plain = [item["Id"] for item in listed if APP_LABEL not in item["Labels"]]
     return list(filter(None, (engine("GET", f"/containers/{container}/json") for container in plain)))
 

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from urllib.parse import quote, urlsplit
 
 from omega.apps.migrate import answers
-from omega.apps.run import runtime
+from omega.apps.run import docker_api
 
 MAX_BODY = 1 << 16  # bytes in which the title is expected
 PARALLEL_REQUESTS = 8
@@ -61,7 +61,7 @@ def request_pages(requests: list[PageRequest]) -> list[PageAnswer]:
 def _answer(request: PageRequest) -> PageAnswer:
     address = request.address
     if request.container:
-        details = runtime.engine("GET", f"/containers/{quote(request.container)}/json")
+        details = docker_api.engine("GET", f"/containers/{quote(request.container)}/json")
         address = answers.address_of(details) if details and details["State"]["Running"] else ""
     if address:
         with contextlib.suppress(OSError, ValueError, http.client.HTTPException):

@@ -18,8 +18,8 @@ from omega.apps.migrate.settings import Settings
 from omega.apps.model import image_names
 from omega.apps.model.naming import APP_LABEL, PROJECT_LABEL, SERVICE_LABEL
 from omega.apps.model.trees import Tree
-from omega.apps.run import runtime
-from omega.apps.run.runtime import engine
+from omega.apps.run import docker_api
+from omega.apps.run.docker_api import engine
 from omega.system import files, mounts, service_data
 from omega.system.layout import KEPT_ON_DISK
 from omega.system.schema import Matches, Name
@@ -225,7 +225,7 @@ def read(only: Optional[list[str]] = None) -> Survey:
 
 
 def _read_inventory() -> _Inventory:
-    containers = runtime.containers()
+    containers = docker_api.containers()
     volumes = {volume["Name"]: volume for volume in engine("GET", "/volumes")["Volumes"] or []}
     own_volumes: dict[str, set[str]] = {}
     for name, volume in volumes.items():
@@ -350,7 +350,7 @@ def _unsaved_paths(details: dict[str, Any]) -> list[str]:
 
 def read_image(name: str) -> Image:
     """Return an image of this host; an empty one if it has none of that name."""
-    return _image(runtime.image(name) or {})
+    return _image(docker_api.image(name) or {})
 
 
 def _image(details: dict[str, Any]) -> Image:

@@ -11,7 +11,7 @@ from typing import Any, Optional
 from omega.apps.model import naming
 from omega.apps.model.state import AppState
 from omega.apps.model.version import AppVersion
-from omega.apps.run import inspection, journal, release, replicas, requirements
+from omega.apps.run import gate, inspection, journal, release, replicas, requirements
 from omega.apps.run.runtime import BACKUP_LOCK, App
 from omega.apps.run.startup import Startup, StillStarting, WaitPolicy
 from omega.system import files
@@ -83,9 +83,9 @@ def await_ready(name: str, timeout: float) -> None:
 
 
 def check_requirements(name: str) -> None:
-    """Raise the `App.missing_requirement` of the installed version, if there is one."""
+    """Raise the `gate.missing_requirement` of the installed version, if there is one."""
     app = App(name)
-    if missing := app.missing_requirement(_require_version(app)):
+    if missing := gate.missing_requirement(app, _require_version(app)):
         raise missing
 
 

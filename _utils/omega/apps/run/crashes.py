@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Annotated, Any
 
 from omega.apps.model.naming import APP_LABEL, SERVICE_LABEL, SUPERVISOR_LABEL, is_sealed
-from omega.apps.run import runtime
+from omega.apps.run import docker_api
 from omega.system import dockerd, local_api, process, schema
 
 LOG_LINES = 20
@@ -85,7 +85,7 @@ def read() -> Crashes:
     """Examine the container of each service that has ended last. The service may run again by now. Raise AppError."""
     crashes = Crashes()
     seen = set()
-    for container in runtime.containers():  # the newest first
+    for container in docker_api.containers():  # the newest first
         service = _service_of(container["Labels"])
         ended = _EXIT_CODE.match(container["Status"])
         if not service or not ended or service in seen or is_sealed(service):

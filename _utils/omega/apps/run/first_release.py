@@ -22,7 +22,7 @@ from omega.apps.data import aside, kept, store
 from omega.apps.data.model import ASIDE, MOVED, RESTORE, Checkpoint
 from omega.apps.model import naming
 from omega.apps.model.trees import Tree, outermost
-from omega.apps.run import runtime
+from omega.apps.run import docker_api, runtime
 from omega.apps.run.runtime import App
 from omega.system import files, layout, mounts, service_data
 
@@ -185,8 +185,8 @@ def _link_other_copies(data_roots: list[str]) -> None:
 def _restorable_directories() -> set[str]:
     """Return the real paths of what the backups have: `backup.paths`, Docker's volumes and the bind mounts."""
     paths = json.loads(files.read(layout.BACKUP_SETTINGS) or "{}").get("paths") or []
-    paths += [volume["Mountpoint"] for volume in runtime.engine("GET", "/volumes")["Volumes"] or []]
-    for container in runtime.engine("GET", "/containers/json?all=true"):
+    paths += [volume["Mountpoint"] for volume in docker_api.engine("GET", "/volumes")["Volumes"] or []]
+    for container in docker_api.engine("GET", "/containers/json?all=true"):
         sources = [mount["Source"] for mount in container["Mounts"] if mount["Type"] == "bind"]
         paths += [source for source in sources if not service_data.is_system_path(source)]
     real = {os.path.realpath(path) for path in paths if not _is_on_share(path)}

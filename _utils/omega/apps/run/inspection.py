@@ -11,7 +11,7 @@ from omega.apps.images import image_versions, tag_history
 from omega.apps.model.naming import SERVICE_LABEL
 from omega.apps.model.state import DOWN, NOT_STARTED, RUNNING, UNHEALTHY, AppState, ServiceState
 from omega.apps.model.version import AppVersion
-from omega.apps.run import assignment, journal, requirements, runtime, sockets, start_failure
+from omega.apps.run import assignment, docker_api, gate, journal, requirements, runtime, sockets, start_failure
 from omega.apps.run.runtime import App
 from omega.system import files, formats
 
@@ -91,7 +91,7 @@ def _full_state(app: App, version: AppVersion) -> AppState:
         return replace(result, services=result.services | unreachable, problem=unassigned.message, hint=unassigned.hint)
     if not any(state.state == DOWN for state in result.services.values()):
         return result
-    if failure := app.missing_requirement(version) or start_failure.read(app.name):
+    if failure := gate.missing_requirement(app, version) or start_failure.read(app.name):
         return replace(result, problem=failure.message, hint=failure.hint)
     return result
 
@@ -101,7 +101,7 @@ def _release(version: AppVersion) -> str:
     routed = [forward.service for forward in version.forwards]
     main = min(version.services, key=lambda name: (name not in routed, not version.services[name].get("ports")))
     pin = version.services[main]["image"]
-    number = image_versions.of(pin, (runtime.image(pin) or {}).get("Config") or {})
+    number = image_versions.of(pin, (docker_api.image(pin) or {}).get("Config") or {})
     return image_versions.describe(pin.partition("@")[0], number)
 
 

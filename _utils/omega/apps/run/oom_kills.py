@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from omega.apps.model import naming
-from omega.apps.run import runtime
+from omega.apps.run import docker_api
 from omega.system import dockerd
 
 KERNEL_LOG = "/dev/kmsg"
@@ -50,7 +50,7 @@ def read() -> list[OomKill]:
     recent = [match for match in matches if time.monotonic() - int(match["microseconds"]) / 1e6 < MAX_AGE]
     if not recent:
         return []
-    containers = {container["Id"]: container for container in runtime.containers()}
+    containers = {container["Id"]: container for container in docker_api.containers()}
     kills = []
     for match in recent:
         at_limit = match["constraint"] == "CONSTRAINT_MEMCG"

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from omega.apps.model import naming
-from omega.apps.run.runtime import engine
+from omega.apps.run.docker_api import engine
 from omega.system import dockerd, service_data, swarm_conflicts
 from omega.system.errors import BadInput, Refused
 from omega.system.schema import Name

@@ -17,7 +17,7 @@ from typing import Any
 
 from omega.apps.model.naming import SERVICE_LABEL
 from omega.apps.model.version import AppVersion, Port
-from omega.apps.run import runtime, sockets
+from omega.apps.run import docker_api, sockets
 
 PROTOCOLS = tuple(sockets.SERVER_STATES)
 # The lowest ports that may have been chosen at random: by the kernel (ip_local_port_range) for TCP. Resolvers choose
@@ -143,7 +143,7 @@ def _undeclared(old: AppVersion, new: AppVersion, service: str, listeners: Liste
 def _exposed(version: AppVersion, service: str) -> set[str]:
     """Return the ports of a service's `expose` and of its image's EXPOSE, such as "53/udp"."""
     definition = version.services[service]
-    config = (runtime.image(definition["image"]) or {}).get("Config") or {}
+    config = (docker_api.image(definition["image"]) or {}).get("Config") or {}
     entries = map(str, [*definition.get("expose", []), *(config.get("ExposedPorts") or ())])
     return {entry if "/" in entry else f"{entry}/tcp" for entry in entries}
 

@@ -25,8 +25,9 @@ from omega.apps.model.naming import (
 )
 from omega.apps.model.trees import covered
 from omega.apps.model.version import ALWAYS, ONCE, AppVersion, ProjectFile
-from omega.apps.run import journal, replicas, requirements, runtime
-from omega.apps.run.runtime import App, engine
+from omega.apps.run import docker_api, gate, journal, replicas, requirements, runtime
+from omega.apps.run.docker_api import engine
+from omega.apps.run.runtime import App
 from omega.board.network import interface
 from omega.system import files, layout, mount_health, mounts
 from omega.system.schema import Name
@@ -113,7 +114,7 @@ def _inspect(version: AppVersion, is_import: bool) -> NodeReport:
     problems = [f"it does not have {name}" for name, exists in sorted(hardware.items()) if not exists]
     problems += _software_problems(version)
     problems += _data_problems(app, version)
-    problems += [str(violation) for violation in app.violations(version)]
+    problems += [str(violation) for violation in gate.violations(app, version)]
     problems += filter(None, map(storage.PlainVolume.problem, storage.plain_volumes(version)))
     problems += _unfinished_neighbours(version)
     problems += _conflicts(version, others, replaced)
@@ -162,7 +163,7 @@ def _external_networks(version: AppVersion) -> tuple[list[str], list[str]]:
 
 
 def _network_conflicts(version: AppVersion) -> Iterator[str]:
-    """Yield the app's own networks that `App.open_gate` has created for another app. Compose does not adopt them."""
+    """Yield the app's own networks that `gate.open_gate` has created for another app. Compose does not adopt them."""
     for name in sorted(groups.defined(version, "networks")):
         labels = (engine("GET", f"/networks/{quote(name)}") or {}).get("Labels") or {}
         if user := labels.get(CREATED_FOR_LABEL):
@@ -194,14 +195,14 @@ def _interrupted_upload_size(app: App) -> int:
 
 def _other_containers(app: App, replaced: list[dict[str, Any]]) -> list[dict[str, Any]]:
     ignored = {item["Id"] for item in replaced}
-    others = [item for item in runtime.containers() if item["Id"] not in ignored and not is_original(item)]
+    others = [item for item in docker_api.containers() if item["Id"] not in ignored and not is_original(item)]
     others = [item for item in others if SUPERVISOR_LABEL not in item["Labels"]]
     return [item for item in others if item["Labels"].get(APP_LABEL) != app.name]
 
 
 def _original_containers(version: AppVersion, is_import: bool) -> list[dict[str, Any]]:
     """Return the containers that an import will stop before the app starts."""
-    return runtime.containers(f"{PROJECT_LABEL}={version.name}") if is_import and version.is_beside_original else []
+    return docker_api.containers(f"{PROJECT_LABEL}={version.name}") if is_import and version.is_beside_original else []
 
 
 def _name_of(container: dict[str, Any]) -> str:
@@ -331,7 +332,7 @@ def _is_of_node(address: str) -> bool:
 
 def port_conflicts(version: AppVersion, replaced: Sequence[dict[str, Any]] = ()) -> Iterator[str]:
     """Yield the published ports that this node cannot bind, except those of the app and of `replaced` containers."""
-    own = [*runtime.containers(f"{APP_LABEL}={version.name}"), *replaced]
+    own = [*docker_api.containers(f"{APP_LABEL}={version.name}"), *replaced]
     held = {(port.get("PublicPort"), port["Type"]) for item in own for port in item["Ports"] or []}
     for port in [port for service in version.with_bound_ports().services.values() for port in service.get("ports", [])]:
         number = str(port.get("published", ""))
@@ -356,7 +357,7 @@ def port_conflicts(version: AppVersion, replaced: Sequence[dict[str, Any]] = ())
 def _describe_bind_error(error: OSError, number: int, protocol: str) -> str:
     if error.errno != errno.EADDRINUSE:
         return f"cannot be opened: {error.strerror}"
-    for container in runtime.containers(APP_LABEL):
+    for container in docker_api.containers(APP_LABEL):
         if any((port.get("PublicPort"), port["Type"]) == (number, protocol) for port in container["Ports"] or []):
             return f"is already in use by the app {container['Labels'][APP_LABEL]}"
     return "is already in use (`sudo ss -ltunp` there shows the program)"

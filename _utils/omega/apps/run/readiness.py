@@ -17,8 +17,9 @@ from omega.apps.model.naming import SERVICE_LABEL
 from omega.apps.model.state import DOWN, FINISHED, RESTARTING, RUNNING, STOPPED, UNHEALTHY
 from omega.apps.model.version import AppVersion, Forward, Port, WebPort
 from omega.apps.run import urls
+from omega.apps.run.docker_api import engine
 from omega.apps.run.ports import Listeners
-from omega.apps.run.runtime import App, engine
+from omega.apps.run.runtime import App
 from omega.system import rfc3339
 from omega.system.errors import Failure
 from omega.system.polling import NotYet

@@ -23,7 +23,7 @@ from omega.apps.model import naming
 from omega.apps.model.state import FAILING, FINISHED, NOT_STARTED
 from omega.apps.model.trees import Tree, common
 from omega.apps.model.version import AppVersion
-from omega.apps.run import journal, logs, ports, readiness
+from omega.apps.run import gate, journal, logs, ports, readiness
 from omega.apps.run.journal import KEEPING, RESUMING, RETURNING, SAVING, SETTING_ASIDE, STARTING, ReleaseJournal
 from omega.apps.run.runtime import BACKUP_LOCK, App
 from omega.apps.run.startup import Startup, StillStarting, WaitPolicy
@@ -277,7 +277,7 @@ def finish(app: App, entry: ReleaseJournal) -> Activation:
     """Continue a release whose command is gone. The caller holds the lock. Raise Failure if that must wait."""
     if entry.phase != STARTING:
         result = Activation(INTERRUPTED, is_active=False, outcome=_roll_back(entry))
-    elif missing := app.missing_requirement(entry.version):  # after a boot, that is no fault of the version
+    elif missing := gate.missing_requirement(app, entry.version):  # after a boot, that is no fault of the version
         raise missing
     else:
         timeout = entry.timeout if entry.unattended else max(entry.timeout, WATCH_TIMEOUT)

@@ -10,7 +10,6 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import glob
-import json
 import math
 import os
 import re
@@ -24,101 +23,43 @@ from typing import Any
 from urllib.parse import quote
 
 from omega.apps.address import claims
-from omega.apps.data import backup_guard, kept_guard
-from omega.apps.images import durable_pull, image_versions, registry, tags
-from omega.apps.model import groups, naming, validation
+from omega.apps.data import backup_guard
+from omega.apps.images import durable_pull, registry, tags
 from omega.apps.model import mounts as app_mounts
-from omega.apps.model.naming import APP_LABEL, DEFINITION_LABEL, SERVICE_LABEL, SUPERVISOR_LABEL
+from omega.apps.model import naming
+from omega.apps.model.naming import APP_LABEL, DEFINITION_LABEL, SERVICE_LABEL
 from omega.apps.model.state import (
     DOWN,
     FAILING,
     FINISHED,
     NOT_STARTED,
-    RESTARTING,
     RUNNING,
-    STARTING,
     STOPPED,
-    UNHEALTHY,
     DataState,
     ServiceState,
 )
 from omega.apps.model.version import AppVersion
-from omega.apps.run import journal, lease, local_names, replicas, requirements
-from omega.system import dockerd, files, formats, job, layout, local_api, mounts, process, rfc3339, schema, service_data
-from omega.system.errors import ClassifiedFailure, Failure
+from omega.apps.run import (
+    container_state,
+    docker_api,
+    gate,
+    journal,
+    lease,
+    replicas,
+    requirements,
+    running_file,
+)
+from omega.apps.run.docker_api import AppError
+from omega.system import files, formats, job, layout, mounts, process, rfc3339, schema, service_data
+from omega.system.errors import Failure
 from omega.system.polling import NotYet, until
 
-ENGINE_TIMEOUT = 120.0  # seconds
-IMAGE_BUILDER = "/usr/local/lib/rpiomega/supervisor-image"  # installed by salt/apps/image.sls
 STATE_FILE = ".rpiomega.json"  # in the app's folder
 # A container that exits within so many seconds before or after the start of a stop did not end by itself. At a shutdown
 # the supervisor may get its SIGTERM last.
 SHUTDOWN_SKEW = 5.0
 STOP_TIME = 600.0
-DEFAULT_RETRIES = 3  # of Docker's health checks
 BACKUP_LOCK = "backup"  # for `App.locked`: a backup holds it while it reads the app's data
-
-
-class AppError(ClassifiedFailure):
-    """
-    An app cannot be started.
-
-    `kind`: engine, silent (dockerd is), pull, mount, volume (Docker cannot mount one), compose, busy, or unhealthy (a
-    dependency is, which may pass).
-    """
-
-
-def engine(method: str, path: str, body: Any = None) -> Any:
-    """Return the response of the Engine API; None for status 404. Raise AppError for any other failure."""
-    try:
-        response = local_api.request(dockerd.SOCKET, method, path, ENGINE_TIMEOUT, body)
-    except ConnectionError as error:
-        raise AppError("silent", f"Docker does not respond: {error}", "see `journalctl -u docker`") from None
-    if response.status >= 400 and response.status != 404:
-        raise AppError("engine", response.message)
-    return None if response.status == 404 else response.data
-
-
-def containers(*labels: str) -> list[dict[str, Any]]:
-    """Return the containers that have all these labels (KEY or KEY=VALUE), running or not."""
-    filters = quote(json.dumps({"label": labels} if labels else {}))
-    return list(engine("GET", f"/containers/json?all=true&filters={filters}"))
-
-
-def image(name: str) -> Any:
-    """Return an image of this node as the Engine API describes it; None if the node does not have it."""
-    found = engine("GET", f"/images/{quote(name)}/json")
-    digest = name.partition("@")[2]
-    if found or not digest:
-        return found
-    # In containerd's store, a prune leaves an image in use only its tag. When that moves, the image has no name left,
-    # but its ID is the digest.
-    found = engine("GET", f"/images/{quote(digest)}/json")
-    return found if found and not found["RepoTags"] else None
-
-
-def lacks_supervisor_image() -> bool:
-    """Return whether this node is set up for apps, but Swarm could not start a supervisor on it."""
-    return os.path.exists(IMAGE_BUILDER) and not image(naming.SUPERVISOR_IMAGE)
-
-
-def restore_supervisor_image() -> None:
-    """Build the supervisor's image if it was pruned, without waiting for the node's timer. Raise AppError."""
-    if lacks_supervisor_image():
-        result = process.run([IMAGE_BUILDER, naming.SUPERVISOR_IMAGE], ENGINE_TIMEOUT)
-        if result.returncode:
-            raise AppError("engine", f"cannot build the supervisor's image: {result.error}", "rpiomega doctor")
-
-
-def supervisors(app: str) -> list[dict[str, Any]]:
-    """Return the containers of an app's supervisor, the newest first. An image can set its label, but no mount."""
-    found = containers(f"{SUPERVISOR_LABEL}={app}")
-    return [item for item in found if any(mount.get("Source") == "/" for mount in item["Mounts"])]
-
-
-def is_routed(supervisor: dict[str, Any]) -> bool:
-    """Return whether the container of a supervisor is on the ingress's network. Without an ingress, none is."""
-    return bool(supervisor["HostConfig"]["NetworkMode"] != "host")
 
 
 def app_names() -> list[str]:
@@ -209,9 +150,13 @@ class App:
         except Failure:
             return None
 
+    def neighbours(self) -> list[AppVersion]:
+        """Return the readable versions on this node, with this app's."""
+        return versions(skip_unreadable=True)
+
     def containers(self) -> list[dict[str, Any]]:
         """Return the containers of the app's services."""
-        return containers(f"{APP_LABEL}={self.name}", "com.docker.compose.oneoff=False")
+        return docker_api.containers(f"{APP_LABEL}={self.name}", "com.docker.compose.oneoff=False")
 
     def wait(self, description: str, probe: Callable[[], Any], timeout: float = math.inf) -> Any:
         """Call `omega.system.polling.until` with this app's `sleep`."""
@@ -248,7 +193,7 @@ class App:
 
     def is_supervised(self) -> bool:
         """Return whether a supervisor of the app runs on this node."""
-        return any(container["State"] == "running" for container in supervisors(self.name))
+        return any(container["State"] == "running" for container in docker_api.supervisors(self.name))
 
     def is_leased(self) -> bool:
         """Return whether this node is the primary of a replicated app, with its data in the app's folder."""
@@ -289,7 +234,7 @@ class App:
             definition = container["Labels"].get(DEFINITION_LABEL, "")
             is_new = name in services and definitions.get(name) != definition
             if is_new and container["Status"].startswith("Exited (0)") and version.may_be_job(name):
-                state = engine("GET", f"/containers/{container['Id']}/json")["State"]
+                state = docker_api.engine("GET", f"/containers/{container['Id']}/json")["State"]
                 started = rfc3339.seconds(state["StartedAt"])
                 ended = rfc3339.seconds(state["FinishedAt"])
                 stops = map(float, re.findall(r"[\d.]{10,}", files.read(self._stops_file) or ""))
@@ -299,55 +244,6 @@ class App:
         return current, definitions
 
     # -- starting and stopping -----------------------------------------------------------------------------
-
-    def missing_requirement(self, version: AppVersion) -> Failure | None:
-        """Return the first lease, disk, data, device, volume or network that the app lacks, or a `violations`."""
-        if mixture := journal.unusable_data(self.name):
-            return mixture
-        if unusable := requirements.unusable_mount(version):
-            return unusable
-        if version.replicate and not self.is_leased():
-            return Failure("waits for its lease", "see `rpiomega help replication troubleshooting`")
-        for path, use in {self.folder: "data", **version.paths()}.items():
-            if use != service_data.DISPOSABLE and not os.path.exists(path):
-                empty = "rpiomega deploy" if path in version.files else f"to start empty: sudo mkdir -p {path}"
-                return Failure(
-                    f"waits for its data: {path} is missing", f"rpiomega restore app {self.name}; or {empty}"
-                )
-        for device in version.devices():
-            if not os.path.exists(device):
-                return Failure(f"waits for the device {device}", "connect it")
-        for path in version.system_paths():
-            # A directory in its place would keep udev or a daemon from creating it.
-            if not os.path.exists(path) and path in self.data_state().system_files:
-                return Failure(f"waits for {path}", "connect that device, or start the program that creates it")
-        for volume in version.external("volumes"):
-            if not engine("GET", f"/volumes/{quote(volume)}"):
-                return Failure(f"waits for the external volume {volume}", f"rpiomega restore volume {volume}")
-        return _missing_network(version) or next(self.violations(version), None)
-
-    def violations(self, version: AppVersion) -> Iterator[Failure]:
-        """Yield how a version would get more of this node than its owner has allowed: by a name, volume or link."""
-        for problem in validation.problems(version.compose):
-            yield Failure(problem)
-
-        own = app_mounts.of_compose(version.compose)
-        bound: list[app_mounts.Mount] = []
-        for volume in version.compose.get("volumes", {}).values():
-            existing = engine("GET", f"/volumes/{quote(volume['name'])}") or {}
-            options = existing.get("Options") or {}
-            if failure := app_mounts.volume_problem(volume, options, own + bound):
-                yield failure
-            elif directory := service_data.bound_folder(options):
-                bound.append(app_mounts.Mount(directory, writable=True))
-
-        yield from backup_guard.problems(version, backup_guard.served_folder(), bound)
-
-        by_app = {other.name: app_mounts.of_compose(other.compose) for other in versions(skip_unreadable=True)}
-        installed = by_app.pop(self.name, [])
-        others = [mount for of_app in by_app.values() for mount in of_app]
-        for cause in app_mounts.link_problems(own + bound, others, installed, requirements.hanging_shares()):
-            yield Failure(cause, "remove the link, or name another path, such as its target, in the Compose file")
 
     def contains(self, path: str) -> bool:
         """Return whether a path is in the app's folder after resolving links, as Docker does for a mount."""
@@ -359,7 +255,7 @@ class App:
 
         :param only: these services; by default all, except finished jobs and the services that the owner has stopped
         """
-        self.open_gate(version)
+        gate.open_gate(self, version)
         skipped = [*self.record_finished(version), *self.data_state().stopped]
         names = list(only or (name for name in version.services if name not in skipped))
         requirements.set_idle(self.name, not names)
@@ -370,7 +266,7 @@ class App:
                 claims.acquire(version, self.wait)
                 self._up(version, image_ids)
         finally:
-            self._register_requirements(version)  # again, because Compose has created the volumes
+            gate.register_requirements(self, version)  # again, because Compose has created the volumes
             self.record_finished(version)
         if self.reaches_backups(version, names):
             self.stop(version)
@@ -386,7 +282,7 @@ class App:
         if not names:
             return False
         ids = [item["Id"] for item in self.containers() if item["Labels"][SERVICE_LABEL] in names]
-        details = filter(None, (engine("GET", f"/containers/{container}/json") for container in ids))
+        details = filter(None, (docker_api.engine("GET", f"/containers/{container}/json") for container in ids))
         return any(backup_guard.is_exposed(item["State"].get("Pid", 0)) for item in details)
 
     def _up(self, version: AppVersion, image_ids: dict[str, str]) -> None:
@@ -400,7 +296,7 @@ class App:
             self.compose(version, "up", "--detach", *arguments)
             return
         tagged = tags.applied_to(version)
-        with tags.holding({tag: image_ids[name] for name, tag in service_tags.items()}, engine, self.wait):
+        with tags.holding({tag: image_ids[name] for name, tag in service_tags.items()}, docker_api.engine, self.wait):
             self.compose(tagged, "up", "--no-start", *arguments)
         self._require_images({name: image_ids[name] for name in service_tags})
         # Without the tags' locks, because this waits for jobs and health checks.
@@ -414,7 +310,7 @@ class App:
             if name not in version.services or "(unhealthy)" not in container["Status"]:
                 continue
             is_kept = container["Labels"].get(DEFINITION_LABEL) == version.services[name]["labels"][DEFINITION_LABEL]
-            if is_kept and _health(container) == RUNNING:
+            if is_kept and container_state.health_of(container) == RUNNING:
                 names.append(name)
         return names
 
@@ -424,58 +320,17 @@ class App:
         for container in self.containers():
             name = container["Labels"][SERVICE_LABEL]
             if name in image_ids and container["ImageID"] != image_ids[name]:
-                engine("DELETE", f"/containers/{container['Id']}?force=true")
+                docker_api.engine("DELETE", f"/containers/{container['Id']}?force=true")
                 wrong.append(name)
         if wrong:
             raise AppError("busy", f"another program has just moved the image tag of {', '.join(wrong)}", "try again")
-
-    def open_gate(self, version: AppVersion) -> None:
-        """Let the app's containers start. Raise the `missing_requirement` if there is one."""
-        if missing := self.missing_requirement(version):
-            raise missing
-        try:
-            self._create_mount_sources(version)
-        except OSError as error:
-            hint = "check the app's `volumes:`, and the node with `rpiomega doctor`"
-            raise AppError("mount", f"cannot prepare its mounts: {error}", hint) from None
-        for network in version.external("networks"):
-            if not engine("GET", f"/networks/{quote(network)}"):
-                labels = {naming.CREATED_FOR_LABEL: self.name}
-                engine("POST", "/networks/create", {"Name": network, "CheckDuplicate": True, "Labels": labels})
-        self._register_requirements(version)
-        os.makedirs(naming.gate_of(self.name), exist_ok=True)
-        local_names.write_certificates(self.name)
-        files.write(naming.running_file_of(self.name), _compose_file(version), 0o600)
-
-    def _register_requirements(self, version: AppVersion) -> None:
-        if naming.is_sealed(self.name):
-            return
-        found = [*requirements.mounts_of(version), *requirements.devices_of(version)]
-        for volume in version.compose.get("volumes", {}).values():
-            if requirement := requirements.of_volume(engine("GET", f"/volumes/{quote(volume['name'])}") or {}):
-                found.append(requirement)
-        requirements.register(self.name, found)
 
     def interruptions(self) -> list[str]:
         """Return the gates that `omega.apps.run.watcher` has closed, and for which it still has to restart the app."""
         return glob.glob(f"{naming.gate_of(self.name)}{naming.INTERRUPTED}*")
 
-    def _create_mount_sources(self, version: AppVersion) -> None:
-        """Create the mounted paths that hold no data. Those in /tmp and /run are gone after each boot."""
-        disposable = [path for path, use in version.paths().items() if use == service_data.DISPOSABLE]
-        for path in (*disposable, *version.system_paths()):
-            if not os.path.lexists(path):
-                os.makedirs(path, exist_ok=True)
-        self.update_data_state(system_files=[path for path in version.system_paths() if not os.path.isdir(path)])
-
-        timezone_file = naming.timezone_of(self.name)
-        if os.path.isdir(timezone_file):  # dockerd has created it, for a container without `create_host_path: false`
-            files.remove_tree(timezone_file)
-        zone = os.path.realpath("/etc/localtime").partition("/zoneinfo/")[2] or "Etc/UTC"
-        files.write(timezone_file, f"{zone}\n")
-
     def stop(self, version: AppVersion, only: Collection[str] = ()) -> None:
-        """Stop these services; by default all, and then nothing starts them before `open_gate`."""
+        """Stop these services; by default all, and then nothing starts them before `gate.open_gate`."""
         with contextlib.suppress(OSError):  # a version that has filled the disk must stop too
             self.record_finished(version)
         with contextlib.suppress(OSError):
@@ -493,10 +348,12 @@ class App:
     def remove_containers(self, version: AppVersion) -> None:
         """Stop and remove the app's containers and networks."""
         self.stop(version)
-        for supervisor in supervisors(self.name):
+        for supervisor in docker_api.supervisors(self.name):
             for network in self._forward_networks(version) & supervisor["NetworkSettings"]["Networks"].keys():
                 with contextlib.suppress(AppError):  # Swarm is removing the container
-                    engine("POST", f"/networks/{network}/disconnect", {"Container": supervisor["Id"], "Force": True})
+                    docker_api.engine(
+                        "POST", f"/networks/{network}/disconnect", {"Container": supervisor["Id"], "Force": True}
+                    )
         self.compose(version, "down", "--remove-orphans")
 
     def remove(self, version: AppVersion | None) -> None:
@@ -504,13 +361,13 @@ class App:
         claims.withdraw(self.name)
         if version:
             self.remove_containers(version)
-        for container in containers(f"{APP_LABEL}={self.name}"):
-            engine("DELETE", f"/containers/{container['Id']}?force=true")
-        for volume in engine("GET", "/volumes")["Volumes"] or []:
+        for container in docker_api.containers(f"{APP_LABEL}={self.name}"):
+            docker_api.engine("DELETE", f"/containers/{container['Id']}?force=true")
+        for volume in docker_api.engine("GET", "/volumes")["Volumes"] or []:
             is_own = (volume["Labels"] or {}).get(APP_LABEL) == self.name
             if is_own and service_data.bound_folder(volume["Options"] or {}):
                 with contextlib.suppress(AppError):  # another app uses it
-                    engine("DELETE", f"/volumes/{quote(volume['Name'])}")  # leaves the bound directory alone
+                    docker_api.engine("DELETE", f"/volumes/{quote(volume['Name'])}")  # leaves the bound directory alone
         requirements.register(self.name, [])
         files.remove_tree(os.path.dirname(self.version_file))
         files.remove(naming.running_file_of(self.name))  # it has the passwords too
@@ -518,11 +375,11 @@ class App:
 
     def connect_supervisor(self, version: AppVersion) -> None:
         """Connect the supervisor to the networks of the routed services."""
-        for supervisor in supervisors(self.name):
-            if supervisor["State"] != "running" or not is_routed(supervisor):
+        for supervisor in docker_api.supervisors(self.name):
+            if supervisor["State"] != "running" or not docker_api.is_routed(supervisor):
                 continue
             for network in self._forward_networks(version) - supervisor["NetworkSettings"]["Networks"].keys():
-                engine("POST", f"/networks/{network}/connect", {"Container": supervisor["Id"]})
+                docker_api.engine("POST", f"/networks/{network}/connect", {"Container": supervisor["Id"]})
 
     def _forward_networks(self, version: AppVersion) -> set[str]:
         return {version.endpoint(forward.service)[1] for forward in version.forwards} - {"host"}
@@ -530,7 +387,7 @@ class App:
     def pull(self, version: AppVersion, service: dict[str, Any]) -> str:
         """Pull the image of a service unless this node has it, and return its ID."""
         reference = version.located(service["image"])
-        found = image(reference)
+        found = docker_api.image(reference)
         if found and not durable_pull.is_pending(reference):
             return str(found["Id"])
         name = reference.partition("@")[0]
@@ -552,7 +409,7 @@ class App:
             raise AppError("pull", f"cannot pull {error.message}", error.hint) from None
         except OSError as error:
             raise AppError("pull", f"cannot pull image {name}: {error}", "rpiomega doctor") from None
-        if found := image(reference):
+        if found := docker_api.image(reference):
             return str(found["Id"])
         raise AppError("pull", f"cannot pull image {name}: Docker has ended the pull", "see `journalctl -u docker`")
 
@@ -560,7 +417,7 @@ class App:
         """Run a command of Compose for a version, which need not be the installed one."""
         os.makedirs(self.runtime, 0o700, exist_ok=True)
         with tempfile.NamedTemporaryFile("w", encoding="utf-8", dir=self.runtime, suffix=".json") as file:
-            file.write(_compose_file(version))
+            file.write(running_file.render(version))
             file.flush()
             code, output = self.run(["docker", "compose", "--file", file.name, *arguments], f"compose {arguments[0]}")
         if code:
@@ -600,12 +457,12 @@ class App:
         stopped = self.data_state().stopped
         states = {}
         for name, service in version.services.items():
-            own = [_service_state(item) for item in found if item["Labels"][SERVICE_LABEL] == name]
+            own = [container_state.state_of(item) for item in found if item["Labels"][SERVICE_LABEL] == name]
             worst = min(own, key=lambda item: item.state not in FAILING, default=ServiceState(DOWN, NOT_STARTED))
             if worst.state == DOWN and name in finished:
                 states[name] = ServiceState(FINISHED)
             elif worst.state == DOWN and name in stopped:
-                has_image = own or image(service["image"])
+                has_image = own or docker_api.image(service["image"])
                 states[name] = ServiceState(STOPPED, "" if has_image else "its image was removed from the node")
             else:
                 states[name] = worst
@@ -617,73 +474,6 @@ def installed_mounts() -> list[app_mounts.Mount]:
     return [mount for version in versions() for mount in app_mounts.of_compose(version.compose)]
 
 
-def _missing_network(version: AppVersion) -> Failure | None:
-    """Return why an external network that this node lacks must not be created as a plain bridge."""
-    for key, network in version.compose.get("networks", {}).items():
-        name = network["name"]
-        if not network.get("external") or engine("GET", f"/networks/{quote(name)}"):
-            continue
-        for other in versions(skip_unreadable=True):
-            if other.name != version.name and name in groups.defined(other, "networks"):
-                return Failure(f"waits for the network {name} of {other.name}", f"rpiomega start {other.name}")
-        for service in version.services.values():
-            if {"ipv4_address", "ipv6_address"}.intersection(service.get("networks", {}).get(key) or {}):
-                hint = "deploy the project that defines it, or on the app's node: sudo docker network create ..."
-                return Failure(f"waits for the network {name}, in which it has a fixed address", hint)
-    return None
-
-
-def _compose_file(version: AppVersion) -> str:
-    def driver_of(network: str) -> str:
-        return str((engine("GET", f"/networks/{quote(network)}") or {}).get("Driver", "bridge"))
-
-    def environment_of(service: dict[str, Any]) -> dict[str, str]:
-        pin = service["labels"].get(service_data.IMAGE_LABEL, service["image"])
-        return image_versions.environment((image(pin) or {}).get("Config") or {})
-
-    covered = backup_guard.with_covers(_on_original_networks(version).with_bound_ports())
-    return local_names.added_to(kept_guard.with_covers(covered), driver_of, environment_of).to_text()
-
-
-def _on_original_networks(version: AppVersion) -> AppVersion:
-    """Compose would replace the networks of an imported app's original, which could then not start again."""
-    if not version.is_beside_original:
-        return version
-    networks = dict(version.compose["networks"])
-    for key, network in networks.items():
-        labels = (engine("GET", f"/networks/{quote(network['name'])}") or {}).get("Labels") or {}
-        if labels.get(naming.PROJECT_LABEL) == version.name:
-            networks[key] = {"name": network["name"], "external": True}
-    return replace(version, compose={**version.compose, "networks": networks})
-
-
-def _service_state(container: dict[str, Any]) -> ServiceState:
-    ports = {
-        f"{port['IP']}:".removeprefix("0.0.0.0:").removeprefix(":::") + f"{port['PublicPort']}/{port['Type']}"
-        for port in container["Ports"] or []
-        if port.get("PublicPort")
-    }
-    health = _health(container)
-    if container["State"] in ("paused", "running"):
-        error = "its health check fails" if health == UNHEALTHY else ""
-        return ServiceState(health, error, ports=sorted(ports))
-    return _state_without_process(container)
-
-
-def _health(container: dict[str, Any]) -> str:
-    """Return RUNNING, STARTING or UNHEALTHY. After a pause, Docker reports the last until the next probe."""
-    if "(health: starting)" in container["Status"]:
-        return STARTING
-    if container["State"] != "running" or "(unhealthy)" not in container["Status"]:
-        return RUNNING
-    details = engine("GET", f"/containers/{container['Id']}/json") or {}
-    health = details.get("State", {}).get("Health")
-    retries = (details.get("Config", {}).get("Healthcheck") or {}).get("Retries") or DEFAULT_RETRIES
-    if not health or health["FailingStreak"] >= retries:
-        return UNHEALTHY
-    return RUNNING if any(probe["ExitCode"] == 0 for probe in health["Log"] or ()) else STARTING
-
-
 def _without_waiting_for(version: AppVersion, healthy: Collection[str]) -> AppVersion:
     """Return a version whose services need only the start of these, which Compose would take for unhealthy."""
     services = {}
@@ -693,15 +483,3 @@ def _without_waiting_for(version: AppVersion, healthy: Collection[str]) -> AppVe
         started = {other: {**dependencies[other], "condition": "service_started"} for other in paused}
         services[name] = {**service, "depends_on": dependencies | started} if started else service
     return replace(version, compose={**version.compose, "services": services})
-
-
-def _state_without_process(container: dict[str, Any]) -> ServiceState:
-    details = (engine("GET", f"/containers/{container['Id']}/json") or {}).get("State")
-    if details and (failure := requirements.volume_failure(details["Error"])):
-        return ServiceState(DOWN, failure.message)
-    if container["State"] == "created" or not details:
-        return ServiceState(DOWN, (details or {}).get("Error") or NOT_STARTED)
-    if details["Running"] and not details["Restarting"]:  # the request has waited for its restart
-        return ServiceState(RESTARTING, "it has just been restarted")
-    error = details["Error"] or ("out of memory" if details["OOMKilled"] else f"exit code {details['ExitCode']}")
-    return ServiceState(RESTARTING if details["Restarting"] else DOWN, error, rfc3339.seconds(details["FinishedAt"]))

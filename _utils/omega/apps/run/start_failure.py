@@ -16,6 +16,6 @@ def write(app: str, failure: Failure) -> None:
 
 
 def read(app: str) -> Failure | None:
-    """Return the recorded failure, or None. For its kinds, see `omega.apps.run.runtime.AppError`."""
+    """Return the recorded failure, or None. For its kinds, see `omega.apps.run.docker_api.AppError`."""
     text = files.read(naming.error_file_of(app))
     return ClassifiedFailure(**json.loads(text)) if text else None

@@ -15,7 +15,8 @@ from omega.apps.address import claims
 from omega.apps.model import naming
 from omega.apps.model.version import AppVersion
 from omega.apps.run import assignment, journal, requirements, start_failure
-from omega.apps.run.runtime import App, AppError
+from omega.apps.run.docker_api import AppError
+from omega.apps.run.runtime import App
 from omega.system import dockerd, files, layout, local_api
 from omega.system.errors import Failure
 

@@ -15,8 +15,9 @@ from dataclasses import dataclass
 from omega.apps.model.state import DOWN
 from omega.apps.model.version import AppVersion, Port, WebPort
 from omega.apps.run import activity, logs, readiness
+from omega.apps.run.docker_api import AppError
 from omega.apps.run.readiness import NotReady, Readiness, Symptom
-from omega.apps.run.runtime import App, AppError
+from omega.apps.run.runtime import App
 from omega.system import job
 from omega.system.errors import Failure
 from omega.system.timer import Timer

@@ -12,7 +12,7 @@ import sys
 
 from omega.apps.model import naming, validation
 from omega.apps.model.version import AppVersion
-from omega.apps.run import assignment, runtime, starter
+from omega.apps.run import assignment, docker_api, starter
 from omega.apps.run.runtime import App
 from omega.apps.sealed import copies
 from omega.system import job, routes
@@ -75,15 +75,15 @@ def _own_proxy_configuration(version: AppVersion) -> str:
     """Return the `proxy_configuration` of this supervisor; "" if the app has no route, or the site no ingress."""
     if not version.forwards:
         return ""
-    container = runtime.supervisors(version.name)[0]
-    if not runtime.is_routed(container):
+    container = docker_api.supervisors(version.name)[0]
+    if not docker_api.is_routed(container):
         return ""
     networks = container["NetworkSettings"]["Networks"]
     app = version.name.removeprefix(naming.TRY_PREFIX)
     ingress = networks.get(routes.APPS_NETWORK) or networks[routes.STACK_NETWORK_PREFIX + app]
     node_address = ""
     if any(version.endpoint(forward.service)[1] == "host" for forward in version.forwards):
-        node_address = runtime.engine("GET", "/info")["Swarm"]["NodeAddr"]  # on a manager, this waits for the leader
+        node_address = docker_api.engine("GET", "/info")["Swarm"]["NodeAddr"]  # on a manager, this waits for the leader
     return proxy_configuration(version, f"{ingress['IPAddress']}/{ingress['IPPrefixLen']}", node_address)
 
 

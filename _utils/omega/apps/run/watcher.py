@@ -18,7 +18,7 @@ from dataclasses import replace
 
 from omega.apps.model import mounts as app_mounts
 from omega.apps.model import naming
-from omega.apps.run import remount, requirements, runtime, start_failure
+from omega.apps.run import docker_api, remount, requirements, start_failure
 from omega.apps.run.remount import MountError
 from omega.apps.run.requirements import DEVICE, DISK, Fault, Requirement
 from omega.apps.run.runtime import App
@@ -224,9 +224,9 @@ def restart_if_interrupted(app: App) -> None:
 def _signal_supervisor(app: App, signal: str) -> None:
     if not dockerd.is_running():
         return
-    for container in runtime.supervisors(app.name):
+    for container in docker_api.supervisors(app.name):
         if container["State"] == "running":
-            runtime.engine("POST", f"/containers/{container['Id']}/kill?signal={signal}")
+            docker_api.engine("POST", f"/containers/{container['Id']}/kill?signal={signal}")
 
 
 def _has_lost_a_volume(app: App) -> bool:

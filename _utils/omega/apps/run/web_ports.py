@@ -11,7 +11,8 @@ from concurrent.futures import ThreadPoolExecutor
 from omega.apps.model.naming import SERVICE_LABEL
 from omega.apps.model.version import AppVersion, Forward, WebPort
 from omega.apps.run import readiness, sockets, urls
-from omega.apps.run.runtime import App, engine
+from omega.apps.run.docker_api import engine
+from omega.apps.run.runtime import App
 from omega.apps.run.urls import OTHER_PROTOCOL_PORTS
 from omega.system import job
 from omega.system.polling import NotYet, TimedOut, until

@@ -18,8 +18,9 @@ from urllib.parse import quote
 from omega.apps.model import naming
 from omega.apps.model.state import DOWN, FINISHED, ServiceState
 from omega.apps.model.version import AppVersion
-from omega.apps.run import readiness, runtime
-from omega.apps.run.runtime import App, engine
+from omega.apps.run import docker_api, readiness
+from omega.apps.run.docker_api import engine
+from omega.apps.run.runtime import App
 from omega.apps.run.startup import Startup, WaitPolicy
 from omega.apps.sealed import network
 from omega.apps.sealed.definition import HOST
@@ -127,7 +128,7 @@ def start(original: AppVersion, version: AppVersion, timeout: float) -> None:
     live = App(original.name)
     pages = readiness.working_pages(live, live.installed() or original, original)
     copy = App(version.name, sleep)
-    runtime.restore_supervisor_image()
+    docker_api.restore_supervisor_image()
     copy.start(version, [HOST])
     host = readiness.inspect_containers(copy)[version.endpoint(HOST)[0]]
     finished = copy.finished(version)
@@ -174,7 +175,7 @@ def remove(copy: App) -> None:
 
 def remove_containers(copy: App) -> None:
     """Kill and remove the containers of a copy."""
-    for container in runtime.containers(f"{naming.APP_LABEL}={copy.name}"):
+    for container in docker_api.containers(f"{naming.APP_LABEL}={copy.name}"):
         engine("DELETE", f"/containers/{container['Id']}?force=true&v=true")
 
 
@@ -184,7 +185,7 @@ def _remove_network(name: str) -> None:
             continue
         path = f"/networks/{found['Id']}"
         for proxy in engine("GET", path)["Containers"].values():
-            with contextlib.suppress(runtime.AppError):  # Swarm has just removed the route's task
+            with contextlib.suppress(docker_api.AppError):  # Swarm has just removed the route's task
                 engine("POST", f"{path}/disconnect", {"Container": proxy["Name"], "Force": True})
         engine("DELETE", path)
     network.remove(name)

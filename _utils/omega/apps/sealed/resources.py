@@ -9,7 +9,7 @@ from omega.apps.model import memory
 from omega.apps.model import mounts as app_mounts
 from omega.apps.model.naming import SERVICE_LABEL
 from omega.apps.model.version import AppVersion
-from omega.apps.run import runtime
+from omega.apps.run import docker_api, runtime
 from omega.system import files, layout, mounts, process, units
 from omega.system.errors import Failure, Refused
 from omega.system.service_data import is_system_path, within
@@ -42,7 +42,7 @@ def used_memory(app: str) -> dict[str, int]:
     used = {}
     for container in runtime.App(app).containers():
         if container["State"] == "running":
-            answer = runtime.engine("GET", f"/containers/{container['Id']}/stats?stream=false&one-shot=true") or {}
+            answer = docker_api.engine("GET", f"/containers/{container['Id']}/stats?stream=false&one-shot=true") or {}
             counters = answer.get("memory_stats", {}).get("stats") or {}
             used[container["Labels"][SERVICE_LABEL]] = sum(counters.get(key, 0) for key in ("anon", "shmem", "rss"))
     return used

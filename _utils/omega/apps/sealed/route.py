@@ -15,7 +15,7 @@ from typing import Any
 
 from omega.apps.model import naming
 from omega.apps.records import supervisor_service
-from omega.apps.run.runtime import engine
+from omega.apps.run.docker_api import engine
 from omega.apps.sealed.copies import LIFETIME
 from omega.system import remote_placement, routes
 from omega.system.errors import Refused

@@ -8,7 +8,7 @@ from collections.abc import Collection, Sequence
 from omega.agent import api
 from omega.agent.board import Board
 from omega.apps.migrate import originals
-from omega.apps.run import crashes, inspection, oom_kills, runtime
+from omega.apps.run import crashes, docker_api, inspection, oom_kills
 from omega.board import usage
 from omega.health.facts import owners
 from omega.health.facts.model import AppFacts, FactsRequest
@@ -26,7 +26,7 @@ def read(board: Board, request: FactsRequest, engine: Engine) -> AppFacts:
     return AppFacts(
         apps=inspection.states(),
         stopped_imports=originals.list_stopped(),
-        lacks_supervisor_image=runtime.lacks_supervisor_image(),
+        lacks_supervisor_image=docker_api.lacks_supervisor_image(),
         crashes=crashes.read(),
         oom_kills=oom_kills.read(),
         absent_disks=sorted({*mounts.expected()} - mounts.known().keys()),

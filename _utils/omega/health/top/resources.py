@@ -11,7 +11,7 @@ from typing import Any
 from omega.agent import api
 from omega.agent.board import Board
 from omega.apps.images import unused
-from omega.apps.run import runtime
+from omega.apps.run import docker_api, runtime
 from omega.board import usage
 from omega.health.facts import owners
 from omega.health.facts.owners import APP, Container, Owner
@@ -88,7 +88,7 @@ def _unused_images(seconds: float) -> set[str] | None:
         return None
     try:
         return mount_health.call_with_timeout(unused.ids, unused.ids, seconds)
-    except runtime.AppError:
+    except docker_api.AppError:
         return None
 
 

@@ -14,7 +14,7 @@ from omega.agent import api
 from omega.agent.board import Board
 from omega.apps.model.naming import APP_LABEL
 from omega.apps.records import record_store
-from omega.apps.run import replicas, runtime, starter
+from omega.apps.run import docker_api, replicas, runtime, starter
 from omega.apps.run.placement import NodeDetails
 from omega.cluster import damage, swarm_objects
 from omega.cluster.swarm_objects import SwarmObject
@@ -129,14 +129,14 @@ def set_state_aside(board: Board) -> str:
         _remove_containers_of_lost_networks()
 
     # A power cut leaves the containers of tasks, and only their swarm would remove them.
-    for container in runtime.containers(dockerd.SERVICE_NAME):
+    for container in docker_api.containers(dockerd.SERVICE_NAME):
         if container["State"] != "running":
-            runtime.engine("DELETE", f"/containers/{container['Id']}")
+            docker_api.engine("DELETE", f"/containers/{container['Id']}")
     # Before its data is moved: Docker would restart the agent, which would fetch the old state from another server.
-    runtime.engine("DELETE", f"/containers/{consul_agent.CONTAINER}?force=true")
+    docker_api.engine("DELETE", f"/containers/{consul_agent.CONTAINER}?force=true")
     consul_data = f"{root}/volumes/{consul_agent.VOLUME}/_data"
     _move(board, consul_data, f"{kept}/consul")
-    runtime.engine("DELETE", f"/volumes/{consul_agent.VOLUME}")
+    docker_api.engine("DELETE", f"/volumes/{consul_agent.VOLUME}")
 
     _suspend_replication(board)
     os.sync()
@@ -172,9 +172,9 @@ def _set_store_aside(board: Board, store: str, root: str, kept: str) -> None:
 
 def _remove_containers_of_lost_networks() -> None:
     """A container names its networks by ID, and so cannot start again. An app creates both when it starts."""
-    for container in runtime.containers(APP_LABEL):
+    for container in docker_api.containers(APP_LABEL):
         if container["State"] != "running":
-            runtime.engine("DELETE", f"/containers/{container['Id']}?force=true")
+            docker_api.engine("DELETE", f"/containers/{container['Id']}?force=true")
 
 
 def _systemctl(*arguments: str) -> None:

@@ -17,9 +17,10 @@ from omega.apps.model import image_names
 from omega.apps.model.naming import host_name
 from omega.apps.records.in_progress import DeploymentProgress
 from omega.apps.records.record_store import AppRecord, AppRoutes, StackRecord
+from omega.plans import read_only
 from omega.plans.attempt import data_path_questions
 from omega.plans.base import Plan
-from omega.plans.deploy import DeployFacts, ask_read_only, ask_uses, plan_deploy, with_proposal, with_removed
+from omega.plans.deploy import DeployFacts, ask_uses, plan_deploy, with_proposal, with_removed
 from omega.plans.facts import manager_logins, read_images, read_stack_images, with_declared_volumes
 from omega.plans.stack import deploy_stack
 from omega.system.errors import Refused
@@ -128,7 +129,7 @@ def _ask(cluster: SshCluster, decision: Decision) -> Decision | None:
     if not isinstance(record, AppRecord):
         return decision
     version = ask_uses(cluster, record.version, decision.host_paths, decision.node.guesses)
-    version = ask_read_only(cluster, version, decision.read_only_paths)
+    version = read_only.with_answers(cluster, version, decision.read_only_paths)
     return replace(decision, record=replace(record, version=version))
 
 

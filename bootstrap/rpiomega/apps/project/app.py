@@ -128,7 +128,7 @@ class _Converter:
             if mount["type"] == "bind":
                 mount["source"] = self._on_node(mount["source"], bool(mount.get("read_only")))
                 # Docker would create a directory in place of missing data, or at boot in place of a file that does
-                # not exist yet. `App.open_gate` creates the sources that may be empty.
+                # not exist yet. `gate.open_gate` creates the sources that may be empty.
                 mount.setdefault("bind", {})["create_host_path"] = False
             elif mount["type"] == "volume" and not mount.get("source"):
                 mount["source"] = add_volume(self.compose, name, mount["target"])

@@ -10,7 +10,7 @@ from omega.apps.model import exposure, naming
 from omega.apps.model.permissions import ROOT
 from omega.apps.model.version import Forward
 from omega.apps.records import in_progress
-from omega.plans import gate
+from omega.plans import approval
 from omega.plans.facts import reconcile
 
 HOST = "shop.example.org"
@@ -68,9 +68,9 @@ def cluster(tmp_path, monkeypatch):
 def test_a_restriction_comes_unasked_and_goes_only_with_a_permission(cluster, restriction):
     wide = labelled(SITE)
     narrow = labelled(SITE | restriction)
-    assert gate.admit(cluster, wide, narrow).record == narrow
-    assert "public" not in gate.admit(cluster, narrow, wide).record.to_text()
-    assert gate.admit(cluster, narrow, wide, [f"public:{HOST}"]).record == wide
+    assert approval.admit(cluster, wide, narrow).record == narrow
+    assert "public" not in approval.admit(cluster, narrow, wide).record.to_text()
+    assert approval.admit(cluster, narrow, wide, [f"public:{HOST}"]).record == wide
 
 
 @pytest.mark.parametrize(
@@ -114,28 +114,30 @@ def test_another_port_of_the_supervisor_can_lead_to_the_same_target():
 
 @pytest.mark.parametrize(("allow", "asks"), [([], True), (["pid"], True), (["privileged"], False), (["all"], False)])
 def test_a_permission_returns_only_with_an_answer(cluster, allow, asks):
-    assert bool(gate.admit(cluster, mounting(), mounting(permissions={"privileged": ROOT}), allow).questions) == asks
+    assert (
+        bool(approval.admit(cluster, mounting(), mounting(permissions={"privileged": ROOT}), allow).questions) == asks
+    )
 
 
 @pytest.mark.parametrize("taken", [PHOTOS, f"{PHOTOS}/tv"])
 def test_an_old_version_is_judged_against_the_neighbours_of_today(cluster, taken):
     old = mounting(PHOTOS, permissions={f"shared:removed:{PHOTOS}": ""})
-    assert gate.admit(cluster, mounting(), old) == gate.Admission(mounting(PHOTOS), [])
+    assert approval.admit(cluster, mounting(), old) == approval.Admission(mounting(PHOTOS), [])
     cluster.records["tv"] = mounting(taken, name="tv")
-    assert gate.admit(cluster, mounting(), old).questions
-    assert gate.admit_copy(cluster, mounting(), old)
+    assert approval.admit(cluster, mounting(), old).questions
+    assert approval.admit_copy(cluster, mounting(), old)
 
 
 def test_an_update_does_not_ask_because_a_neighbour_came(cluster):
     cluster.records["tv"] = mounting(f"{PHOTOS}/tv", name="tv")
-    assert not gate.admit(cluster, mounting(PHOTOS), mounting(PHOTOS, image=NEW)).questions
+    assert not approval.admit(cluster, mounting(PHOTOS), mounting(PHOTOS, image=NEW)).questions
     assert not cluster.calls
-    assert not gate.admit(cluster, mounting(PHOTOS), mounting(PHOTOS, "/mnt/new", image=NEW)).questions
+    assert not approval.admit(cluster, mounting(PHOTOS), mounting(PHOTOS, "/mnt/new", image=NEW)).questions
 
 
 @pytest.mark.parametrize(("permission", "asks"), [("path:/etc:ro", True), ("network_mode:host", False)])
 def test_a_sealed_copy_needs_only_the_permissions_of_its_paths(cluster, permission, asks):
-    assert bool(gate.admit_copy(cluster, mounting(), mounting(permissions={permission: ""}))) == asks
+    assert bool(approval.admit_copy(cluster, mounting(), mounting(permissions={permission: ""}))) == asks
 
 
 def claim_to_run(cluster, record):
@@ -152,11 +154,11 @@ def test_a_node_cannot_bring_back_a_version_whose_path_another_app_has_taken(clu
 def test_a_release_that_has_lost_its_command_still_ends_a_permission(cluster):
     old = mounting(permissions={"privileged": ROOT})
     claim_to_run(cluster, mounting(image=NEW))
-    assert gate.admit(cluster, reconcile(cluster, "a", old), old).questions
+    assert approval.admit(cluster, reconcile(cluster, "a", old), old).questions
 
 
 def asks(cluster, name, path):
-    return bool(gate.admit(cluster, mounting(name=name), mounting(path, name=name)).questions)
+    return bool(approval.admit(cluster, mounting(name=name), mounting(path, name=name)).questions)
 
 
 @pytest.mark.parametrize(("path", "overlaps"), [(PHOTOS, True), (f"{PHOTOS}/tv", True), ("/mnt/tv", False)])

@@ -1,4 +1,4 @@
-"""The gate before every release: a version gets no permission and no public route unasked."""
+"""The approval before every release: a version gets no permission and no public route unasked."""
 
 from __future__ import annotations
 
