@@ -82,12 +82,7 @@ def rows(
 
     def query(row: Row) -> None:
         own = {app for app, node in apps.items() if node == row.name}
-        new_apps = sorted(own & swarm.new_apps.keys())
-        outcomes = early[row.name].result() if early and row.name in early else None
-        if outcomes is None or new_apps or own - outcomes[read_apps].result.keys():  # an app may have just arrived
-            is_connected = row.name == swarm.manager.name
-            node = Node(swarm.manager, row.event) if is_connected else session.node(row.name, row, wait=0)
-            outcomes = _ask(session, node, new_apps)
+        outcomes = _answer(session, swarm, row, own, early.get(row.name) if early else None)
         states[row.name] = outcomes[read_apps].result
         for copy in outcomes[read_copies].result:
             if apps.get(copy.term.app) == row.name:
@@ -106,6 +101,18 @@ def rows(
     for app in sorted(copies):
         app_rows.append(_copy_row(copies[app], apps[app], swarm.copy_urls.get(naming.TRY_PREFIX + app, [])))
     return app_rows + [_row(swarm, each) for each in sorted(names) if each not in apps]
+
+
+def _answer(
+    session: Session, swarm: SwarmOverview, row: Row, apps: set[str], early: Future[Outcomes] | None
+) -> Outcomes:
+    """Return the answer of the node that has these apps: the early one, unless an app has arrived since."""
+    new_apps = sorted(apps & swarm.new_apps.keys())
+    if early and not new_apps and apps <= early.result()[read_apps].result.keys():
+        return early.result()
+    if row.name == swarm.manager.name:
+        return _ask(session, Node(swarm.manager, row.event), new_apps)
+    return _ask(session, session.node(row.name, row, wait=0), new_apps)
 
 
 def _select(swarm: SwarmOverview, name: str | None, with_system: bool) -> list[str]:

@@ -103,7 +103,7 @@ from rpiomega.remote.ssh import Pool, Settings
 with Pool({server.settings()!r}, persistent_folder=PosixPath("{persistent.folder()}")) as pool:
     remote = pool.remote(["{HERE}"])
     remote.connect(0)
-    remote.attach("echo started >&2; exec tail -f /dev/null --pid=$PPID", terminal=False)
+    remote.attach("echo started >&2; exec tail -f /dev/null --pid=$PPID >/dev/null", terminal=False)
 """
     pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
     with subprocess.Popen([sys.executable, "-c", program], **pipes) as process:
