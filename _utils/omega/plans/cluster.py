@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from omega.agent import rpc
 from omega.apps.records import history, record_store
 from omega.apps.records.record_store import AppRecord, DeploymentRecord
-from omega.apps.run import control, crashes, placement
+from omega.apps.run import crashes, listing, placement
 from omega.apps.run.placement import Placement
 from omega.apps.run.replicas import Replicas
 from omega.plans import backup_summary, permission_summary
@@ -175,7 +175,7 @@ class Cluster:
         """Return the status of replication on the managers that respond."""
         if not self.site.has_pools:
             return Replicas()
-        pools = self.query_available(self.site.managers, control.read_pool)
+        pools = self.query_available(self.site.managers, listing.read_pool)
         return Replicas({node: pool for node, pool in pools.items() if pool})
 
     # -- the master's records ------------------------------------------------------------------------------

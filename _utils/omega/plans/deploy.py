@@ -15,7 +15,7 @@ from omega.apps.model.memory import MemoryDemand
 from omega.apps.model.version import AppVersion
 from omega.apps.records import history, placement_history, record_store, supervisor_service
 from omega.apps.records.record_store import AppRecord
-from omega.apps.run import control, replicas
+from omega.apps.run import control, listing, replicas
 from omega.apps.run.placement import Placement
 from omega.apps.run.preflight import NodeReport
 from omega.plans.attempt import Attempt, add_data, data_path_questions
@@ -516,7 +516,7 @@ class CopyToStandby(Operation):
         down = [node for node in cluster.site.managers if cluster.placement.is_down(node)]
         if not down:
             return ""
-        pool = cluster.query(self.node, control.read_pool) or replicas.PoolState()
+        pool = cluster.query(self.node, listing.read_pool) or replicas.PoolState()
         standby = pool.apps.get(self.app, replicas.ReplicaState()).standby
         return standby if standby in down else ""
 

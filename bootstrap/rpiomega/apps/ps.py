@@ -14,8 +14,7 @@ from omega.agent.step import Step
 from omega.apps.model import naming
 from omega.apps.model.state import FINISHED, NOT_STARTED, RUNNING, STOPPED, AppState, ServiceState
 from omega.apps.records.in_progress import DeploymentProgress
-from omega.apps.run.control import read_pool
-from omega.apps.run.listing import read_apps
+from omega.apps.run.listing import read_apps, read_pool
 from omega.apps.run.replicas import PoolState
 from omega.apps.sealed.copies import CopyState
 from omega.apps.sealed.copies import states as read_copies
@@ -94,10 +93,10 @@ def rows(
     # A node at home also runs its apps while it cannot reach the swarm.
     if nodes := {*apps.values()} & {*up, *swarm.site.home_nodes}:
         session.run(nodes, query, quiet=True)
-    app_rows = [_app_row(swarm, app, node, states.get(node)) for app, node in apps.items()]
-    for row, (app, node) in zip(app_rows, apps.items(), strict=True):
-        if (replica := pools.get(node, PoolState()).apps.get(app)) and replica.primary == node:
-            row["replica"] = {"standby": replica.standby, "copy_age": replica.copy_age, "problem": replica.problem}
+    app_rows = [
+        _app_row(swarm, app, node, states.get(node)) | _replica_fields(pools.get(node, PoolState()), app, node)
+        for app, node in apps.items()
+    ]
     for app in sorted(copies):
         app_rows.append(_copy_row(copies[app], apps[app], swarm.copy_urls.get(naming.TRY_PREFIX + app, [])))
     return app_rows + [_row(swarm, each) for each in sorted(names) if each not in apps]
@@ -189,6 +188,14 @@ def _app_row(swarm: SwarmOverview, name: str, node: str, on_node: dict[str, AppS
         "auto_update": name in swarm.auto_updated,
         "status": status,
     }
+
+
+def _replica_fields(pool: PoolState, app: str, node: str) -> dict[str, Any]:
+    """Return what an app's row has in addition if this node is its primary."""
+    replica = pool.apps.get(app)
+    if not replica or replica.primary != node:
+        return {}
+    return {"replica": {"standby": replica.standby, "copy_age": replica.copy_age, "problem": replica.problem}}
 
 
 def _published_ports(swarm: SwarmOverview, service: ServiceDetails) -> Iterator[str]:

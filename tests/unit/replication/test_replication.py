@@ -15,7 +15,7 @@ from site_problems import kinds, on_workstation
 from omega.apps.model.state import STOPPED, AppState, ServiceState
 from omega.apps.records import record_store
 from omega.apps.records.record_store import AppRecord
-from omega.apps.run import control, lease, replicas
+from omega.apps.run import control, lease, listing, replicas
 from omega.apps.run.replicas import PoolState, ReplicaState
 from omega.cluster.services.service_list import NodeDetails, ServiceList, list_swarm_services
 from omega.health.facts.model import NodeFacts
@@ -163,7 +163,7 @@ def test_move_takes_over_only_on_the_standby_of_a_dead_primary(folder, monkeypat
     monkeypatch.setattr(reach, "connected", lambda pool, site, name, *_: SimpleNamespace(name=name))
     answers = {
         list_swarm_services: ServiceList({}, members),
-        control.read_pool: lambda node, step: reported.get(node.remote.name),
+        listing.read_pool: lambda node, step: reported.get(node.remote.name),
         control.call_replica: lambda node, call: made.append((node.remote.name, call["operation"])),
         control.await_ready: None,
         control.read_state: AppState(services={"web": ServiceState(STOPPED)}),

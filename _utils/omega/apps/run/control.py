@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from typing import Any, Optional
 
-from omega.apps.model import naming
 from omega.apps.model.state import AppState
 from omega.apps.model.version import AppVersion
 from omega.apps.run import gate, inspection, journal, release, replicas, requirements
@@ -25,14 +24,6 @@ BUSY_TIMEOUT = 600  # seconds for a replicated app to finish starting
 def read_state(name: str) -> Optional[AppState]:
     """Return the state of an app; None if this node has no version of it."""
     return inspection.states().get(name)
-
-
-def read_new_state(name: str) -> AppState:
-    """Return the services of an app during its first deployment, which installs its version only at the end."""
-    text = files.read(naming.running_file_of(name))
-    if not text:
-        return AppState()
-    return AppState(services=App(name).service_states(AppVersion.from_text(text)))
 
 
 def await_unpaused(name: str) -> None:
@@ -87,11 +78,6 @@ def check_requirements(name: str) -> None:
     app = App(name)
     if missing := gate.missing_requirement(app, _require_version(app)):
         raise missing
-
-
-def read_pool() -> Optional[replicas.PoolState]:
-    """Return this node's status of replication; None if it has no pool."""
-    return replicas.read_status()
 
 
 def call_replica(name: str, operation: str, arguments: dict[str, Any]) -> Optional[Name]:
