@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from omega.apps.data.libraries import has_database
 from omega.apps.model import naming, read_only_backups
 from omega.apps.model.mounts import real_path
-from omega.apps.model.ownership import LIBRARY, OWN, Claim, all_claims
+from omega.apps.model.ownership import LIBRARY, Claim, all_claims, uses_of
 from omega.apps.model.trees import Tree
 from omega.apps.model.version import AppVersion
 from omega.apps.run import replicas, runtime
@@ -202,9 +202,8 @@ def read_only_libraries(choices: Mapping[str, bool | None], containers: Iterable
 def _plain_libraries(claims: list[Claim], mounts: dict[str, str]) -> tuple[str, ...]:
     paths = {claim.path for claim in claims}
     local = [path for path in sorted(paths) if not remote_reason(mounts.get(mount_point(path, mounts), ""))]
-    own = {claim.path for claim in claims if claim.use == OWN}
-    labelled = {claim.path for claim in claims if claim.use == LIBRARY} - own
-    return tuple(path for path in local if path in labelled and not has_database(Tree(path).without(paths)))
+    labelled = [path for path in local if uses_of(path, claims) == {LIBRARY}]
+    return tuple(path for path in labelled if not has_database(Tree(path).without(paths)))
 
 
 def _never_saved(versions: Iterable[AppVersion]) -> tuple[str, ...]:

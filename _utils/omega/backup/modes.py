@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from omega.apps.model.naming import APP_LABEL
-from omega.apps.model.ownership import LIBRARY
+from omega.apps.model.ownership import LIBRARY, uses_of, writers_of
 from omega.backup.facts import BackupFacts, Container, Volume, is_bind, volume_path
 from omega.backup.settings import BackupSettings
 from omega.board.docker.containers import LABEL as MANAGED_LABEL
@@ -37,7 +37,7 @@ def mode_of(
     # The dumped container has several mounts, any of which may be the database.
     if facts.path_info(volume_path(volume)).kind == "file":
         return "hot", ()  # a configuration file
-    if any(claim.path == volume_path(volume) and claim.use == LIBRARY for claim in facts.claims):
+    if LIBRARY in uses_of(volume_path(volume), facts.claims):
         return DEFAULT_MODE, warnings
     return mode, warnings
 
@@ -88,8 +88,7 @@ def _labelled(users: tuple[Container, ...]) -> tuple[Container, ...]:
 
 def _other_writers(volume: Volume, containers: tuple[Container, ...], facts: BackupFacts) -> list[str]:
     """Return the apps whose data or library a volume is, except the apps of these containers."""
-    claims = [claim for claim in facts.claims if claim.path == volume_path(volume)]
-    writers = {claim.app for claim in claims if claim.use != service_data.DISPOSABLE}
+    writers = writers_of(volume_path(volume), facts.claims)
     return sorted(writers.difference(item.labels.get(APP_LABEL) for item in containers))
 
 

@@ -1,5 +1,5 @@
 """
-Whose a path is. Checkpoints, restores, moves, backups, placement and permissions all ask `owner_of`. Pure functions.
+Whose a path is. Checkpoints, restores, moves, imports, backups, placement and permissions ask here. Pure functions.
 
 The narrowest writable mount owns a path. A path that several apps or people write is a library, which no command
 rewinds. The master's records give `claims_of`; `omega.apps.data.scope` adds what only a node can see.
@@ -81,6 +81,20 @@ def owner_of(path: str, claims: Sequence[Claim]) -> Claim:
     if len(apps) > 1:
         return Claim(narrowest, "", LIBRARY, f"{' and '.join(apps)} write there")
     return min(rivals, key=lambda claim: (LIBRARY, OWN, DISPOSABLE).index(claim.use))
+
+
+def writers_of(path: str, claims: Sequence[Claim]) -> set[str]:
+    """Return the apps that mount exactly this path for data that is not disposable."""
+    return {claim.app for claim in claims if claim.path == path and claim.use != DISPOSABLE}
+
+
+def uses_of(path: str, claims: Sequence[Claim]) -> set[str]:
+    """
+    Return how the apps that mount exactly this path use it.
+
+    A backup needs this instead of `owner_of`: no command rewinds what two apps write, but both must still be paused.
+    """
+    return {claim.use for claim in claims if claim.path == path} - {DISPOSABLE}
 
 
 def own_trees(app: str, claims: Sequence[Claim]) -> list[Tree]:
