@@ -1,4 +1,4 @@
-"""`rpiomega update`, `rollback`, `move` and `rm`: each gathers facts, gets a plan, and executes it."""
+"""`rpiomega update`, `history`, `rollback`, `move` and `rm`. A change gathers facts, gets a plan, and executes it."""
 
 from __future__ import annotations
 
