@@ -54,8 +54,7 @@ SECTIONS = ["evening", *ON_ONE_CLUSTER, "home", "setup"]
 @click.option("--only", default=",".join(SECTIONS), show_default=True, help="The sections to run.")
 @click.option("--output", type=click.Path(path_type=Path), help="For a trial: a folder for the results and the page.")
 @click.option("--against", type=click.Path(exists=True), help="For `commands`: another checkout's `rpiomega`.")
-@click.option("--against-lab", help="Its own lab, in the same folder, if it cannot work on this checkout's cluster.")
-def main(only: str, output: Path | None, against: str | None, against_lab: str | None) -> None:
+def main(only: str, output: Path | None, against: str | None) -> None:
     """Run the benchmarks. A section that fails does not stop the others; the exit code is then 1."""
     names = only.split(",")
     if unknown := set(names) - set(SECTIONS):
@@ -63,7 +62,7 @@ def main(only: str, output: Path | None, against: str | None, against_lab: str |
     if os.environ.get("RPIOMEGA_LAB") and not set(names) <= set(ON_ONE_CLUSTER):
         raise click.UsageError(f"RPIOMEGA_LAB needs --only, with some of {', '.join(ON_ONE_CLUSTER)}")
     if against:
-        ON_ONE_CLUSTER["commands"] = functools.partial(commands.measure, against=against, against_lab=against_lab)
+        ON_ONE_CLUSTER["commands"] = functools.partial(commands.measure, against=against)
     results_file = report.RESULTS
     page = report.PAGE
     if output:

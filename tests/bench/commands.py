@@ -12,7 +12,6 @@ from pathlib import Path
 from statistics import median
 
 from rpiomega.remote import persistent
-from rpiomega_lab import state
 from tests.bench import compose
 from tests.bench.meter import Meter
 
@@ -31,19 +30,17 @@ UNCHANGED, CHANGED = "`deploy`, no change", "`deploy`, one variable"
 Actions = dict[str, Callable[[], object]]  # by the label of the command
 
 
-def measure(meter: Meter, against: str | None = None, against_lab: str | None = None) -> dict[str, dict[str, float]]:
+def measure(meter: Meter, against: str | None = None) -> dict[str, dict[str, float]]:
     """Return command -> side -> median seconds. The sides are `warm`, `cold`, `plain` and, with `against`, `other`.
 
-    :param against: the path of another checkout's `rpiomega`
-    :param against_lab: the lab that it uses; default: the same
+    :param against: the path of another checkout's `rpiomega`. Give it this `__version__`, or it refuses to deploy
     """
     compose.deploy_servers(meter, meter.lab.nodes)  # so that `ps` has to ask every node
     own = Checkout(meter, str(Path(sys.executable).with_name("rpiomega")), "quick")
     plain = PlainCompose(meter)
     projects = {"cold": own, "warm": own, "plain": plain}
     if against:
-        other_meter = Meter(state.existing(against_lab)) if against_lab else meter
-        projects["other"] = Checkout(other_meter, against, "other")
+        projects["other"] = Checkout(meter, against, "other")
     for project in set(projects.values()):
         project.change()
         for action in project.actions().values():  # compiles the modules, and sends the agent

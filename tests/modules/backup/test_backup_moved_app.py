@@ -87,7 +87,8 @@ class Master:
 
 
 @pytest.fixture
-def master(tmp_path):
+def master(tmp_path, monkeypatch):
+    monkeypatch.setattr(layout, "APP_DATA", os.path.dirname(FOLDER))  # the master only compares such paths
     return Master(tmp_path)
 
 
@@ -268,4 +269,4 @@ def test_a_single_file_is_transferred_alone(move):
 def test_a_former_primary_does_not_mark_its_copy_as_current(monkeypatch, is_held):
     monkeypatch.setattr(replicas, "primaries", lambda: ["shop", "wiki"])
     monkeypatch.setattr(lease, "is_held", lambda app: is_held)
-    assert save.primary_tags([Volume(FOLDER)]) == (["primary=shop"] if is_held else [])
+    assert save.primary_tags([Volume(naming.folder_of("shop"))]) == (["primary=shop"] if is_held else [])

@@ -8,7 +8,7 @@ import pytest
 import tiny_image
 
 from omega.apps.images import registry, registry_errors, unused
-from omega.apps.run import docker_api, runtime
+from omega.apps.run import docker_api
 from omega.system import clock
 
 docker = pytest.importorskip("docker")
@@ -39,7 +39,7 @@ def client(monkeypatch):
         engine = docker_api.engine
         monkeypatch.setattr(registry, "read_manifest", api.read_manifest)
         monkeypatch.setattr(
-            runtime, "engine", lambda method, path: api.images() if path == "/images/json" else engine(method, path)
+            docker_api, "engine", lambda method, path: api.images() if path == "/images/json" else engine(method, path)
         )
         yield SimpleNamespace(api=api, tag=tag, containers=real.containers)
 

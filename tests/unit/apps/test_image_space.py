@@ -11,7 +11,7 @@ from omega.apps.data import proposals
 from omega.apps.data.model import COPY, Proposal
 from omega.apps.images import image_space, images, registry, remote_image, unused
 from omega.apps.images.registry_errors import DISK_FULL, WITHDRAWN, RegistryProblem
-from omega.apps.run import docker_api, release, replicas, runtime
+from omega.apps.run import docker_api, release, replicas
 from omega.apps.run.runtime import App
 from omega.plans import facts
 from omega.system import files
@@ -48,7 +48,7 @@ def card(tmp_path, monkeypatch):
         if name.startswith("withdrawn"):
             raise registry.RegistryError(RegistryProblem(WITHDRAWN, "manifest unknown"))
 
-    for module in (runtime, image_space):
+    for module in (docker_api, image_space):
         monkeypatch.setattr(module, "engine", engine)
     monkeypatch.setattr(docker_api, "image", lambda name: describe(name) if name in card.images else None)
     monkeypatch.setattr(docker_api, "containers", lambda: [{"ImageID": "owners"}])

@@ -68,7 +68,7 @@ def test_a_node_that_only_the_workstation_cannot_reach_fails_the_backup(run):
 
 
 @pytest.mark.parametrize(
-    "command", ["backup now m", "update", "rollback shop --yes", "restore app shop --yes", "try shop", "maintenance a"]
+    "command", ["backup now m", "update", "rollback shop --yes", "restore app shop --yes", "try shop"]
 )
 def test_a_command_that_needs_the_dead_node_fails_at_once(run, command):
     done, waited = run(command)

@@ -50,11 +50,17 @@ def run(tmp_path, monkeypatch):
     "command",
     [
         *("deploy compose.yaml", "update", "rm shop --yes", "restore app shop --yes"),
-        *("apply", "apply a", "upgrade", "maintenance a", "rebalance", "backup kit", "backup list m"),
+        *("apply", "apply a", "upgrade", "backup kit", "backup list m"),
     ],
 )
 def test_a_command_that_needs_the_master_names_its_replacement_once(run, command, role):
     done = run(command, role=role)
+    assert (done.exit_code, done.stderr.count(REPLACE)) == (1, 1), done.output
+
+
+@pytest.mark.parametrize("command", ["maintenance a", "rebalance"])
+def test_a_command_for_any_manager_names_the_replacement_of_the_only_one(run, command):
+    done = run(command, role="worker")
     assert (done.exit_code, done.stderr.count(REPLACE)) == (1, 1), done.output
 
 

@@ -73,7 +73,7 @@ def files_of(name):
 def programs():
     """Return the files in which a node's own Python starts: listed functions, steps, and the programs of units."""
     names = {"omega.agent.__main__", *FUNCTIONS, *PIPES.values()}
-    for file in filter(Path.is_file, (ROOT / "salt").rglob("*")):
+    for file in (*(ROOT / "salt").glob("[!_]*/*.sls"), *(ROOT / "salt").glob("[!_]*/files/*")):
         names.update(re.findall(r"(?:run\.py |, ')(omega\.[\w.]+)", file.read_text()))
     steps = {file for file in (ROOT / "_utils/omega").rglob("*.py") if re.search(r"\(Step\[", file.read_text())}
     return steps.union(*map(files_of, names))

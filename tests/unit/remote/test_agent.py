@@ -151,6 +151,7 @@ def extend_agent(monkeypatch):
     """Return a function that appends code to the module of `read_fingerprint`, in the agents that start afterwards."""
     sources = agent._sources()
     monkeypatch.setattr(agent, "zipapp", agent.zipapp.__wrapped__)
+    monkeypatch.setattr(agent, "_digest", agent._digest.__wrapped__)
 
     def extend(code):
         keys = sources["omega/board/salt/keys.py"] + code.encode()
