@@ -43,7 +43,7 @@ def bootstrap(srv, person, tmp_path, monkeypatch):
     monkeypatch.setattr(installation, "SITE_FILES", str(srv / "pillar/site-files"))
     monkeypatch.setattr(installation, "MASTER_CACHE", str(tmp_path / "cache"))
     monkeypatch.setattr(service, "PENDING", str(tmp_path / "pending-{}"))
-    monkeypatch.setattr(installation.apt, "install", lambda board, packages: None)
+    monkeypatch.setattr(installation.apt, "install", lambda packages: None)
 
     def run(**arguments):
         bundle = tmp_path / "bundle"
