@@ -293,7 +293,7 @@ LONG_FILES = {
         "_utils/omega/apps/data/backends.py",
         "_utils/omega/apps/data/libraries.py",
         "_utils/omega/apps/data/model.py",
-        "_utils/omega/apps/data/proposals.py",
+        "_utils/omega/apps/data/data_plans.py",
         "_utils/omega/apps/data/scope.py",
         "_utils/omega/apps/data/snapshots.py",
         "_utils/omega/apps/data/store.py",

@@ -50,10 +50,10 @@ def skip_nested_paths(patch):
     original = scope.for_update
 
     def for_update(old, new):
-        proposal = original(old, new)
+        data_plan = original(old, new)
         outer = [claim.path for claim in scope.foreign_claims(new.name) if claim.app]
         return replace(
-            proposal, trees=[tree for tree in proposal.trees if not any(within(tree.path, p) for p in outer)]
+            data_plan, trees=[tree for tree in data_plan.trees if not any(within(tree.path, p) for p in outer)]
         )
 
     patch.setattr(scope, "for_update", for_update)

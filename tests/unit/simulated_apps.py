@@ -12,7 +12,7 @@ import functools
 from dataclasses import dataclass, field
 
 from omega.apps.data.kept import KeptData
-from omega.apps.data.model import ASIDE, COPY, INCOMING, RESTORE, UPDATE, Checkpoint, Proposal
+from omega.apps.data.model import ASIDE, COPY, INCOMING, RESTORE, UPDATE, Checkpoint, DataPlan
 from omega.apps.images.images import ImageFacts, Resolution
 from omega.apps.migrate.directory import DirectoryState
 from omega.apps.migrate.tree import Changes, Checksum
@@ -480,22 +480,22 @@ class SimulatedCluster(Cluster):
         assert "hunter2" not in version.to_text()
         return {path: path == PHOTOS for path in paths}
 
-    def proposals_for_update(self, node, new):
-        return Proposal(COPY, trees=TREES) if node.installed.data_paths() else Proposal()
+    def data_plans_for_update(self, node, new):
+        return DataPlan(COPY, trees=TREES) if node.installed.data_paths() else DataPlan()
 
-    def proposals_for_checkpoint(self, node, new, checkpoint):
-        return Proposal(node.checkpoints[int(checkpoint)][0].kind, trees=TREES)
+    def data_plans_for_checkpoint(self, node, new, checkpoint):
+        return DataPlan(node.checkpoints[int(checkpoint)][0].kind, trees=TREES)
 
-    def proposals_for_backup(self, node, recorded, new, contents, media):
-        lacking = {tree.path: "the backup lacks it" for tree in TREES if tree not in contents}
-        return Proposal(ASIDE, trees=contents, lacking=lacking)
+    def data_plans_for_backup(self, node, recorded, new, contents, media):
+        unsaved = {tree.path: "the backup lacks it" for tree in TREES if tree not in contents}
+        return DataPlan(ASIDE, trees=contents, unsaved=unsaved)
 
-    def proposals_for_departure(self, node, app, group):
-        return Proposal(trees=TREES if node.installed else [])
+    def data_plans_for_departure(self, node, app, group):
+        return DataPlan(trees=TREES if node.installed else [])
 
-    def proposals_for_arrival(self, node, version, group):
+    def data_plans_for_arrival(self, node, version, group):
         assert "hunter2" not in version.to_text()
-        return Proposal(trees=TREES)
+        return DataPlan(trees=TREES)
 
     def store_read_all(self, node, app):
         saved = [checkpoint for checkpoint, _ in node.checkpoints]

@@ -5,6 +5,11 @@ The functions that `omega.agent.rpc` runs for another machine. A node refuses al
 # The agent runs these itself: on Python 3.9, with only the standard library.
 FUNCTIONS = (
     "omega.apps.address.claims.probe",
+    "omega.apps.data.data_plans.for_arrival",
+    "omega.apps.data.data_plans.for_backup",
+    "omega.apps.data.data_plans.for_checkpoint",
+    "omega.apps.data.data_plans.for_departure",
+    "omega.apps.data.data_plans.for_update",
     "omega.apps.data.kept.add_missing",
     "omega.apps.data.kept.count_returnable",
     "omega.apps.data.kept.delete",
@@ -13,11 +18,6 @@ FUNCTIONS = (
     "omega.apps.data.kept.read_all",
     "omega.apps.data.kept.undo_file_restore",
     "omega.apps.data.libraries.suggest",
-    "omega.apps.data.proposals.for_arrival",
-    "omega.apps.data.proposals.for_backup",
-    "omega.apps.data.proposals.for_checkpoint",
-    "omega.apps.data.proposals.for_departure",
-    "omega.apps.data.proposals.for_update",
     "omega.apps.data.storage.delete",
     "omega.apps.data.storage.find",
     "omega.apps.data.storage.find_kept",

@@ -17,7 +17,7 @@ from omega.system.files import private
 if TYPE_CHECKING:
     from docker import DockerClient
 
-    from omega.backup.facts import Container
+    from omega.backup.facts import BackupContainer
 
 _STDERR_TAIL = 2000  # bytes of stderr kept for error messages
 _RESERVE = 64 * 1024 * 1024  # bytes to leave free on the disk
@@ -69,7 +69,7 @@ def is_truncated(head: bytes, tail: bytes) -> bool:
 
 
 def write(
-    client: DockerClient, container: Container, command: str, path: str, timeout: float = 6 * 3600
+    client: DockerClient, container: BackupContainer, command: str, path: str, timeout: float = 6 * 3600
 ) -> dict[str, Any]:
     """Write the command's stdout to `path` with mode 0600. Return ``{"path", "size", "sha256", "command"}``.
 
@@ -90,7 +90,7 @@ def write(
         raise
 
 
-def _write(client: DockerClient, container: Container, command: str, path: str, timeout: float) -> dict[str, Any]:
+def _write(client: DockerClient, container: BackupContainer, command: str, path: str, timeout: float) -> dict[str, Any]:
     digest = hashlib.sha256()
     size = 0
     output = b""

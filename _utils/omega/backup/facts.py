@@ -40,7 +40,7 @@ class Volume:
 
 
 @dataclass(frozen=True)
-class Container:
+class BackupContainer:
     """A container. On a manager, `labels` also includes the labels of the container's service."""
 
     id: str
@@ -69,7 +69,7 @@ class BackupFacts:
     """The input of `omega.backup.plan`."""
 
     volumes: tuple[Volume, ...] = ()
-    containers: tuple[Container, ...] = ()
+    containers: tuple[BackupContainer, ...] = ()
     paths: dict[str, PathInfo] = field(default_factory=dict)
     mounts: dict[str, str] = field(default_factory=dict)  # {mount point: file system type}
     fstab_mounts: tuple[str, ...] = ()  # mount points that /etc/fstab mounts at boot
@@ -129,7 +129,7 @@ def gather(
     :raises omega.board.docker.engine.EngineError: a Docker request failed
     """
     volumes: tuple[Volume, ...] = ()
-    containers: tuple[Container, ...] = ()
+    containers: tuple[BackupContainer, ...] = ()
     root = ""
     manager = False
     fstab = read_fstab()
@@ -179,7 +179,7 @@ def installed_versions(skip_unreadable: bool = False) -> list[AppVersion]:
     return [version for version in runtime.versions(skip_unreadable) if not naming.is_sealed(version.name)]
 
 
-def read_only_choices(containers: Iterable[Container], versions: Iterable[AppVersion]) -> dict[str, bool | None]:
+def read_only_choices(containers: Iterable[BackupContainer], versions: Iterable[AppVersion]) -> dict[str, bool | None]:
     """Return `BackupFacts.read_only`. One app's wish to save a path beats another's wish not to."""
     choices: dict[str, bool | None] = {}
     for item in containers:
@@ -192,7 +192,7 @@ def read_only_choices(containers: Iterable[Container], versions: Iterable[AppVer
     return choices
 
 
-def read_only_libraries(choices: Mapping[str, bool | None], containers: Iterable[Container]) -> list[str]:
+def read_only_libraries(choices: Mapping[str, bool | None], containers: Iterable[BackupContainer]) -> list[str]:
     """Return the read-only paths to save by themselves. One in a writable mount is saved with that, in its pause."""
     written = [name for item in containers for name in item.volumes if is_bind(name) and name not in item.exempt]
     saved = [path for path, is_saved in choices.items() if is_saved]
@@ -237,7 +237,7 @@ def list_volumes(client: DockerClient) -> tuple[Volume, ...]:
     return tuple(volume for volume in volumes if not naming.is_sealed(volume.name))
 
 
-def _list_containers(client: DockerClient, services: dict[str, dict[str, str]]) -> tuple[Container, ...]:
+def _list_containers(client: DockerClient, services: dict[str, dict[str, str]]) -> tuple[BackupContainer, ...]:
     listed = [item for item in client.api.containers(all=True) if not naming.is_original(item)]
     containers = [_parse_container(item, services) for item in listed]
     return tuple(container for container in containers if not naming.is_sealed(container.name))
@@ -289,7 +289,7 @@ def paths_below(folder: str, paths: Iterable[str]) -> list[str]:
 
 
 def _bind_mounts(
-    containers: Iterable[Container], specs: Iterable[dict[str, Any]], known: Iterable[str], mounts: Iterable[str]
+    containers: Iterable[BackupContainer], specs: Iterable[dict[str, Any]], known: Iterable[str], mounts: Iterable[str]
 ) -> tuple[Volume, ...]:
     """Return the bind mounts of containers, of services (which may have no task), and those listed in `known`."""
     used = {name for item in containers for name in item.volumes}
@@ -330,7 +330,7 @@ def _parse_volume(item: dict[str, Any]) -> Volume:
     )
 
 
-def _parse_container(item: dict[str, Any], services: dict[str, dict[str, str]]) -> Container:
+def _parse_container(item: dict[str, Any], services: dict[str, dict[str, str]]) -> BackupContainer:
     container_labels = item.get("Labels") or {}
     labels = {**services.get(container_labels.get("com.docker.swarm.service.id", ""), {}), **container_labels}
     data = {
@@ -341,7 +341,7 @@ def _parse_container(item: dict[str, Any], services: dict[str, dict[str, str]]) 
     }
     # The engine lists an ID in place of a tag that has moved since.
     image = container_labels.get(service_data.IMAGE_LABEL) or item.get("Image") or ""
-    return Container(
+    return BackupContainer(
         id=item["Id"],
         name=(item.get("Names") or [item["Id"][:12]])[0].lstrip("/"),
         status=item["State"],

@@ -6,7 +6,7 @@ import os
 from dataclasses import dataclass, field
 
 from omega.apps.model import naming
-from omega.backup.facts import BackupFacts, Container, Volume, paths_below, unsupported_reason
+from omega.backup.facts import BackupContainer, BackupFacts, Volume, paths_below, unsupported_reason
 from omega.backup.settings import BackupSettings
 from omega.repository import manifest
 from omega.repository.restic import escape_pattern
@@ -47,7 +47,7 @@ class BackupGroup:
     paths: tuple[str, ...] = ()
     volumes: tuple[Volume, ...] = ()
     exclude: tuple[str, ...] = ()
-    containers: tuple[Container, ...] = ()  # the containers that use the volumes
+    containers: tuple[BackupContainer, ...] = ()  # the containers that use the volumes
     dump: str = ""  # dump command
     warnings: tuple[str, ...] = ()  # reported to the user; the group is still saved
     is_library: bool = False  # its files are named by a database of an earlier group

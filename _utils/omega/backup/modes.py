@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from omega.apps.model.naming import APP_LABEL
 from omega.apps.model.ownership import LIBRARY, uses_of, writers_of
-from omega.backup.facts import BackupFacts, Container, Volume, is_bind, volume_path
+from omega.backup.facts import BackupContainer, BackupFacts, Volume, is_bind, volume_path
 from omega.backup.settings import BackupSettings
 from omega.board.docker.containers import LABEL as MANAGED_LABEL
 from omega.repository import manifest
@@ -19,7 +19,7 @@ DEFAULT_MODE = "pause"
 
 
 def mode_of(
-    volume: Volume, users: tuple[Container, ...], facts: BackupFacts, settings: BackupSettings
+    volume: Volume, users: tuple[BackupContainer, ...], facts: BackupFacts, settings: BackupSettings
 ) -> tuple[str, tuple[str, ...]]:
     """Return (mode, warnings) for a volume that the containers `users` mount."""
     mode, warnings = _requested_mode(volume, users, facts, settings)
@@ -61,7 +61,7 @@ def _has_own_mode(volume: Volume, settings: BackupSettings) -> bool:
 
 
 def opt_out_reason(
-    volume: Volume, mode: str, users: tuple[Container, ...], facts: BackupFacts, settings: BackupSettings
+    volume: Volume, mode: str, users: tuple[BackupContainer, ...], facts: BackupFacts, settings: BackupSettings
 ) -> str:
     """Return why a volume is deliberately not backed up, or "" if it must be backed up."""
     if mode == "no":
@@ -77,28 +77,28 @@ def opt_out_reason(
     return ""
 
 
-def is_labelled_shared(volume: Volume, users: tuple[Container, ...]) -> bool:
+def is_labelled_shared(volume: Volume, users: tuple[BackupContainer, ...]) -> bool:
     """Return whether all containers of a volume have labelled it as shared."""
     return {item.exempt.get(volume.name) for item in users} == {service_data.SHARED}
 
 
-def _labelled(users: tuple[Container, ...]) -> tuple[Container, ...]:
+def _labelled(users: tuple[BackupContainer, ...]) -> tuple[BackupContainer, ...]:
     return tuple(item for item in users if item.labels.get(LABEL) in ("no", "dump"))
 
 
-def _other_writers(volume: Volume, containers: tuple[Container, ...], facts: BackupFacts) -> list[str]:
+def _other_writers(volume: Volume, containers: tuple[BackupContainer, ...], facts: BackupFacts) -> list[str]:
     """Return the apps whose data or library a volume is, except the apps of these containers."""
     writers = writers_of(volume_path(volume), facts.claims)
     return sorted(writers.difference(item.labels.get(APP_LABEL) for item in containers))
 
 
-def managed_by_rpiomega(users: tuple[Container, ...]) -> bool:
+def managed_by_rpiomega(users: tuple[BackupContainer, ...]) -> bool:
     """Return whether all of these containers were created by rpiomega's states, like the Consul agent."""
     return bool(users) and all(MANAGED_LABEL in item.labels for item in users)
 
 
 def _requested_mode(
-    volume: Volume, users: tuple[Container, ...], facts: BackupFacts, settings: BackupSettings
+    volume: Volume, users: tuple[BackupContainer, ...], facts: BackupFacts, settings: BackupSettings
 ) -> tuple[str, tuple[str, ...]]:
     """Return (mode, warnings) according to the site file and the labels.
 
@@ -126,7 +126,7 @@ def _requested_mode(
 
 
 def _has_other_folder(
-    volume: Volume, users: tuple[Container, ...], facts: BackupFacts, settings: BackupSettings
+    volume: Volume, users: tuple[BackupContainer, ...], facts: BackupFacts, settings: BackupSettings
 ) -> bool:
     """Return whether the volume's containers have another data directory that the dump might represent instead."""
     names = {name for item in users for name in item.volumes if not (name in item.exempt or is_anonymous(name))}
@@ -135,7 +135,7 @@ def _has_other_folder(
     return any(facts.path_info(path).kind == "folder" for path in others)
 
 
-def _label_source(container: Container) -> str:
+def _label_source(container: BackupContainer) -> str:
     """Return the name to use in messages about a container's label: its service if it has one, else the container."""
     service = container.labels.get(dockerd.SERVICE_NAME)
     return f"service {service}" if service else f"container {container.name}"

@@ -8,8 +8,8 @@ from dataclasses import dataclass, replace
 
 from omega.apps.model.naming import APP_LABEL, SUPERVISOR_LABEL
 from omega.backup.facts import (
+    BackupContainer,
     BackupFacts,
-    Container,
     Volume,
     is_bind,
     paths_below,
@@ -45,7 +45,7 @@ from omega.system.service_data import (
 )
 
 _Database = tuple[tuple[str, ...], str, str]  # see `_database_key`
-_Users = dict[str, tuple[Container, ...]]  # {volume name: the containers that mount it}
+_Users = dict[str, tuple[BackupContainer, ...]]  # {volume name: the containers that mount it}
 
 
 @dataclass(frozen=True)
@@ -104,7 +104,7 @@ def select(plan: BackupPlan, volumes: Collection[str]) -> BackupPlan:
     )
 
 
-def _location_warnings(volume: Volume, users: tuple[Container, ...], draft: PlanDraft) -> list[str]:
+def _location_warnings(volume: Volume, users: tuple[BackupContainer, ...], draft: PlanDraft) -> list[str]:
     """Warn now about data that the restore of a node would refuse; see `destinations`."""
     if any({APP_LABEL, dockerd.STACK_NAME} & user.labels.keys() for user in users):
         return []  # the master's record of its deployment allows it
@@ -121,7 +121,7 @@ def _group_name(volume: str) -> str:
     return f"volume:{catalog.escape_tag(volume)}"
 
 
-def _is_service_data(bind: Volume, users: tuple[Container, ...], facts: BackupFacts, draft: PlanDraft) -> bool:
+def _is_service_data(bind: Volume, users: tuple[BackupContainer, ...], facts: BackupFacts, draft: PlanDraft) -> bool:
     """Return whether a bind mount holds service data that is, or should be, on this node."""
     kind = facts.path_info(bind.path).kind
     if (
@@ -137,7 +137,7 @@ def _is_service_data(bind: Volume, users: tuple[Container, ...], facts: BackupFa
     return kind != "missing" or in_use or disk_absent or awaits_disk
 
 
-def _skip_non_local(volume: Volume, users: tuple[Container, ...], facts: BackupFacts) -> SkippedItem | None:
+def _skip_non_local(volume: Volume, users: tuple[BackupContainer, ...], facts: BackupFacts) -> SkippedItem | None:
     """Return a SkippedItem if a volume's data is not on this node's disks, otherwise None."""
     name = _group_name(volume.name)
     kind = volume.options.get("type", "")
@@ -342,7 +342,7 @@ def _add_database_group(
     _add_group(volumes, "dump", containers, warnings, draft)
 
 
-def _database_key(container: Container) -> _Database:
+def _database_key(container: BackupContainer) -> _Database:
     """Return a key that is equal for all tasks of one database: named volumes, dump command and service."""
     named = tuple(sorted(name for name in container.volumes if not is_anonymous(name)))
     # A standalone container that may keep its data in an anonymous volume counts as a separate database.
@@ -350,7 +350,7 @@ def _database_key(container: Container) -> _Database:
     return named, container.labels.get(f"{LABEL}.dump", ""), container.labels.get(dockerd.SERVICE_NAME) or fallback
 
 
-def _belongs_to(container: Container, database: _Database) -> bool:
+def _belongs_to(container: BackupContainer, database: _Database) -> bool:
     """Return whether a container belongs to this database, or has no dump command."""
     return not container.labels.get(f"{LABEL}.dump") or _database_key(container) == database
 
@@ -399,7 +399,7 @@ def _add_group(members: list[Volume], mode: str, users: _Users, warnings: tuple[
         )
 
 
-def _writers(volumes: list[Volume], users: _Users) -> tuple[Container, ...]:
+def _writers(volumes: list[Volume], users: _Users) -> tuple[BackupContainer, ...]:
     """Return the containers that may write to the volumes, each once."""
     # A supervisor mounts the folder of its app only to be pinned, and a pause would interrupt the app's routes.
     writers = [item for volume in volumes for item in users[volume.name] if SUPERVISOR_LABEL not in item.labels]

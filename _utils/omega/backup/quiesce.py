@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from omega.apps.model.naming import SUPERVISOR_LABEL
-from omega.backup.facts import Container, mount_name
+from omega.backup.facts import BackupContainer, mount_name
 from omega.board.docker.engine import EngineError, api_errors
 from omega.system import files
 from omega.system.polling import TimedOut, until
@@ -40,7 +40,11 @@ class PauseResult:
 
 @contextlib.contextmanager
 def paused(
-    client: DockerClient, containers: Sequence[Container], journal: str, run_id: str, volumes: Collection[str] = ()
+    client: DockerClient,
+    containers: Sequence[BackupContainer],
+    journal: str,
+    run_id: str,
+    volumes: Collection[str] = (),
 ) -> Iterator[PauseResult]:
     """Pause those of `containers` that are running, for the duration of the block.
 
@@ -131,7 +135,7 @@ def _read_journal(journal: str) -> list[dict[str, Any]]:
         return []  # the journal is written atomically, so this file is not a journal
 
 
-def _write_journal(journal: str, run_id: str, containers: Sequence[Container]) -> None:
+def _write_journal(journal: str, run_id: str, containers: Sequence[BackupContainer]) -> None:
     """Write the journal atomically, so that it survives SIGKILL."""
     entries = [{"id": item.id, "name": item.name} for item in containers]
     process = {"pid": os.getpid(), "began": _process_start_time(os.getpid())}
@@ -149,7 +153,7 @@ def _container_status(client: DockerClient, container: str) -> str:
             return "gone"
 
 
-def _pause(client: DockerClient, item: Container) -> str:
+def _pause(client: DockerClient, item: BackupContainer) -> str:
     """Pause a container. Return "paused", or "skipped" if it has stopped or another process paused it first.
 
     Two errors are retried. With cgroup v1, runc may fail to freeze a busy container and then thaws it again
@@ -178,7 +182,7 @@ def _last_error(timed_out: TimedOut) -> BaseException | None:
     return timed_out.error
 
 
-def _pause_once(client: DockerClient, item: Container) -> str:
+def _pause_once(client: DockerClient, item: BackupContainer) -> str:
     import docker
 
     with api_errors(f"cannot pause container {item.name}", _HINT):
@@ -213,7 +217,7 @@ def _unpause(client: DockerClient, container: str) -> bool:
             return False  # another process unpaused or stopped it
 
 
-def detect_writer(client: DockerClient, containers: Sequence[Container], volumes: Collection[str]) -> str:
+def detect_writer(client: DockerClient, containers: Sequence[BackupContainer], volumes: Collection[str]) -> str:
     """Return a message if a container may have written during the pause (it was unpaused or is new), else ""."""
     for item in containers:
         state = _container_status(client, item.id)

@@ -23,7 +23,7 @@ LIST_SCRIPT = f"timeout 20 docker ps --quiet | xargs -r timeout 20 docker inspec
 
 
 @dataclass(frozen=True)
-class Container:
+class UnmanagedContainer:
     """
     A running container.
 
@@ -38,7 +38,7 @@ class Container:
     is_temporary: bool = False
 
 
-def parse(output: str) -> list[Container]:
+def parse(output: str) -> list[UnmanagedContainer]:
     """Return the owner's containers in the output of LIST_SCRIPT, in the order of their start. Raise ValueError."""
     entries = [json.loads(line) for line in output.splitlines() if line.startswith("{")]
     containers = []
@@ -49,16 +49,16 @@ def parse(output: str) -> list[Container]:
         ports = set()
         for target, bindings in (entry["ports"] or {}).items():
             ports |= {f"{binding['HostPort']}/{target.partition('/')[2]}" for binding in bindings or []}
-        containers.append(Container(name, entry["project"] or "", sorted(ports), entry["auto_remove"]))
+        containers.append(UnmanagedContainer(name, entry["project"] or "", sorted(ports), entry["auto_remove"]))
     return containers
 
 
-def running(base_url: str) -> list[Container]:
+def running(base_url: str) -> list[UnmanagedContainer]:
     """Return the owner's containers on this machine; none if no engine responds."""
     return parse(process.run(["env", f"DOCKER_HOST={base_url}", "sh", "-c", LIST_SCRIPT], TIMEOUT).stdout)
 
 
-def start_again(containers: Iterable[Container], base_url: str = f"unix://{dockerd.SOCKET}") -> list[str]:
+def start_again(containers: Iterable[UnmanagedContainer], base_url: str = f"unix://{dockerd.SOCKET}") -> list[str]:
     """Start those that a restart of the engine has left stopped. Return a message for each that does not start."""
     problems = []
     for container in containers:

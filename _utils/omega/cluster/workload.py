@@ -8,7 +8,7 @@ from typing import Annotated
 
 from omega.agent.board import Board
 from omega.cluster import unmanaged
-from omega.cluster.unmanaged import Container
+from omega.cluster.unmanaged import UnmanagedContainer
 from omega.system import consul_agent, process
 from omega.system.schema import Matches
 
@@ -42,7 +42,7 @@ class Listener:
 class Workload:
     """What runs on a board. `networks`, `subnets`: of Docker's networks; `has_live_restore`: its setting."""
 
-    containers: list[Container] = field(default_factory=list)
+    containers: list[UnmanagedContainer] = field(default_factory=list)
     listeners: list[Listener] = field(default_factory=list)
     networks: list[str] = field(default_factory=list)
     subnets: list[Annotated[str, Matches(r"[\d./]{1,18}")]] = field(default_factory=list)
@@ -67,6 +67,6 @@ def read_workload(board: Board) -> Workload:
     return parse(process.logged(["sh", "-c", SCRIPT], timeout=90).stdout)
 
 
-def start_containers(board: Board, containers: list[Container]) -> list[str]:
+def start_containers(board: Board, containers: list[UnmanagedContainer]) -> list[str]:
     """Run `unmanaged.start_again`, after a reboot."""
     return unmanaged.start_again(containers)

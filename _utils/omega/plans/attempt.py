@@ -6,7 +6,7 @@ import time
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from omega.apps.data.model import Proposal
+from omega.apps.data.model import DataPlan
 from omega.apps.images import data_paths, image_versions, images
 from omega.apps.images.data_paths import ServiceImage
 from omega.apps.images.images import ImageFacts
@@ -63,46 +63,46 @@ class Attempt(Operation):
             cluster.warn(f"warning: `rpiomega history {version.name}` will be incomplete: {error}")
 
 
-def add_data(plan: Plan, release: Release, proposal: Proposal, with_backup: bool = True) -> None:
-    """Give a release the trees of a proposal, and add the notes and the questions about them to its plan."""
+def add_data(plan: Plan, release: Release, data_plan: DataPlan, with_backup: bool = True) -> None:
+    """Give a release the trees of a data plan, and add the notes and the questions about them to its plan."""
     if not with_backup:
         plan.notes.append("warning: the current data is not saved first, so a rollback cannot restore it")
-    elif proposal.problem:
-        statement = f"the data cannot be saved first, so a failure could damage it: {proposal.problem}"
+    elif data_plan.problem:
+        statement = f"the data cannot be saved first, so a failure could damage it: {data_plan.problem}"
         hint = "see `rpiomega help updates checkpoints`; to go on anyway, add --no-backup"
         plan.operations.append(Question("no_checkpoint", statement, hint))
     else:
-        release.checkpoint = proposal.kind
-        if proposal.lacking and not release.replaces_data:
+        release.checkpoint = data_plan.kind
+        if data_plan.unsaved and not release.replaces_data:
             statement = (
-                f"a failure could damage data that a rollback cannot restore: {describe_paths(proposal.lacking)}"
+                f"a failure could damage data that a rollback cannot restore: {describe_paths(data_plan.unsaved)}"
             )
             hint = "answer at a terminal, or label it: see `rpiomega help data libraries`"
             plan.operations.append(Question("partial_checkpoint", statement, hint))
     if release.checkpoint or release.replaces_data:
-        release.trees = proposal.trees
+        release.trees = data_plan.trees
         verb = (
             "the earlier data replaces" if release.replaces_data else "if this version fails, the saved data returns to"
         )
         plan.notes.append(f"{verb} {', '.join(tree.path for tree in release.trees)}")
-    plan.notes += proposal.notes()
+    plan.notes += data_plan.notes()
     if release.replaces_data:
-        plan.notes += [f"warning: {path} stays as it is: {reason}" for path, reason in proposal.lacking.items()]
-    if release.source and proposal.lacking:  # `restore app` has no source yet, and asks with its own option
-        statement = f"the app would mix the earlier data with its present {', '.join(proposal.lacking)}"
+        plan.notes += [f"warning: {path} stays as it is: {reason}" for path, reason in data_plan.unsaved.items()]
+    if release.source and data_plan.unsaved:  # `restore app` has no source yet, and asks with its own option
+        statement = f"the app would mix the earlier data with its present {', '.join(data_plan.unsaved)}"
         hint = f"answer at a terminal; or use a backup: rpiomega restore app {release.app}"
         plan.operations.append(Question("partial_checkpoint", statement, hint))
 
 
-def describe_fate(release: Release, since: float) -> str:
+def describe_outcome(release: Release, since: float) -> str:
     """Return what a release that replaces the data does with the changes since a Unix time."""
     if release.checkpoint:
-        fate = "kept until you delete it, so that you can undo this"
+        outcome = "kept until you delete it, so that you can undo this"
     elif release.record.version.replicate:
-        fate = "DELETED"
+        outcome = "DELETED"
     else:
-        fate = "DELETED, except for new files"
-    return f"what was written there since {rfc3339.local(since)} will be {fate}"
+        outcome = "DELETED, except for new files"
+    return f"what was written there since {rfc3339.local(since)} will be {outcome}"
 
 
 def describe_paths(reasons: Mapping[str, str]) -> str:

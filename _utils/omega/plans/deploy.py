@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from omega.apps.data import libraries, storage
-from omega.apps.data.model import Proposal
+from omega.apps.data.model import DataPlan
 from omega.apps.images import image_versions, images
 from omega.apps.images.images import ImageFacts
 from omega.apps.model import groups, image_names, memory, naming, ownership
@@ -21,7 +21,7 @@ from omega.apps.run.preflight import NodeReport
 from omega.plans.attempt import Attempt, add_data, data_path_questions
 from omega.plans.base import Operation, Plan, Question
 from omega.plans.cluster import Cluster, SiteFacts
-from omega.plans.facts import propose_checkpoint
+from omega.plans.facts import plan_checkpoint
 from omega.plans.operations import RELEASE_INTERRUPTED, AssignNode, NameSearch, Release
 from omega.repository import backup_disk, backup_requests
 from omega.repository.backup_requests import BackupRequest
@@ -43,7 +43,7 @@ class DeployFacts:
     :param upload: sends (node, app, some `sources`) to the app's `naming.incoming_of`; required with `sources`
     :param images: of the new version, and those that they replace
     :param new_data_path: like `retry` and `with_backup`, as in `UpdateOptions`
-    :param proposal: of `with_proposal`
+    :param data_plan: of `with_data_plan`
     :param removed: the record of a removed app of this name, whose data the node still has
     :param was_elsewhere: a removed app of this name was on another node
     :param is_imported: an import has started the app. It has accepted writes, so a failure undoes nothing
@@ -62,7 +62,7 @@ class DeployFacts:
     new_data_path: bool = False
     retry: bool = False
     with_backup: bool = True
-    proposal: Proposal = field(default_factory=Proposal)
+    data_plan: DataPlan = field(default_factory=DataPlan)
     removed: AppRecord | None = None
     was_elsewhere: bool = False
     is_imported: bool = False
@@ -129,11 +129,11 @@ def ask_uses(cluster: Cluster, version: AppVersion, paths: Sequence[str], guesse
     return replace(version, uses=uses)
 
 
-def with_proposal(cluster: Cluster, facts: DeployFacts) -> DeployFacts:
+def with_data_plan(cluster: Cluster, facts: DeployFacts) -> DeployFacts:
     """Return the facts with the node's way to save the data, if the deployment is an update."""
     if not facts.is_update or not facts.with_backup:
         return facts
-    return replace(facts, proposal=propose_checkpoint(cluster, facts.record.node, facts.record.version))
+    return replace(facts, data_plan=plan_checkpoint(cluster, facts.record.node, facts.record.version))
 
 
 def read_removed(cluster: Cluster, node: str, app: str, report: NodeReport) -> AppRecord | None:
@@ -177,7 +177,7 @@ def plan_deploy(facts: DeployFacts) -> Plan:
 
     plan.operations += _questions(facts)
     if facts.is_update:
-        add_data(plan, release, facts.proposal, facts.with_backup)
+        add_data(plan, release, facts.data_plan, facts.with_backup)
     if node not in facts.site.remote and facts.placement.holder(app) != node:
         plan.operations.append(AssignNode(app, node))
     if sources:

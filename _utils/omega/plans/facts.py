@@ -6,8 +6,8 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
-from omega.apps.data import proposals
-from omega.apps.data.model import Proposal
+from omega.apps.data import data_plans
+from omega.apps.data.model import DataPlan
 from omega.apps.images import images, unused
 from omega.apps.images.images import ImageFacts
 from omega.apps.images.registry_errors import OTHER, RegistryProblem
@@ -94,12 +94,12 @@ def read_images(cluster: Cluster, node: str, version: AppVersion, old: AppVersio
     return known | cluster.query(node, images.inspect, version.images, version.logins)
 
 
-def propose_checkpoint(cluster: Cluster, node: str, version: AppVersion) -> Proposal:
+def plan_checkpoint(cluster: Cluster, node: str, version: AppVersion) -> DataPlan:
     """Return how a node would save an app's data for an update. If it has no space, it first removes unused images."""
-    proposal = cluster.query(node, proposals.for_update, version)
-    if proposal.problem and not cluster.dry_run and cluster.call(node, unused.free_space, version.images):
-        return cluster.query(node, proposals.for_update, version)
-    return proposal
+    data_plan = cluster.query(node, data_plans.for_update, version)
+    if data_plan.problem and not cluster.dry_run and cluster.call(node, unused.free_space, version.images):
+        return cluster.query(node, data_plans.for_update, version)
+    return data_plan
 
 
 def read_stack_images(cluster: Cluster, replaced: Mapping[str, str]) -> dict[str, ImageFacts]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, replace
 
-from omega.apps.data import kept, proposals
+from omega.apps.data import data_plans, kept
 from omega.apps.data.kept import KeptData
 from omega.apps.data.model import FAILOVER, INCOMING, NODE, REPLACED
 from omega.apps.records import history
@@ -14,7 +14,7 @@ from omega.apps.run import control
 from omega.apps.run.replicas import Replicas, ReplicaState, primaries
 from omega.backup.restore import calls
 from omega.plans import approval
-from omega.plans.attempt import Attempt, add_data, describe_fate
+from omega.plans.attempt import Attempt, add_data, describe_outcome
 from omega.plans.base import Operation, Plan
 from omega.plans.cluster import Cluster
 from omega.plans.deploy import describe_changes
@@ -113,8 +113,8 @@ def _plan_release(cluster: Cluster, item: KeptData, timeout: int, allow: Collect
     notes = list(describe_changes(current.version, version, node, known))
     plan = Plan([*admission.questions], notes=notes, interrupt_hint=RELEASE_INTERRUPTED)
     release = Release(admission.record, current, current, "was restored", source=item.checkpoint)
-    add_data(plan, release, cluster.query(node, proposals.for_checkpoint, version, item.checkpoint))
-    plan.notes.append(describe_fate(release, item.time))
+    add_data(plan, release, cluster.query(node, data_plans.for_checkpoint, version, item.checkpoint))
+    plan.notes.append(describe_outcome(release, item.time))
     plan.operations.append(Attempt(release, history.RESTORE, known))
     return plan
 

@@ -12,7 +12,7 @@ import contextlib
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 
-from omega.apps.data import proposals
+from omega.apps.data import data_plans
 from omega.apps.model import groups
 from omega.apps.model.state import AppState
 from omega.apps.records.record_store import AppRecord
@@ -227,8 +227,10 @@ def _former_copies(cluster: Cluster, group: list[AppRecord], holder: str) -> lis
     others = [node for node in cluster.site.addresses if node != holder and cluster.placement.is_up(node)]
     operations: list[Operation] = []
     for app in reversed(directories_of([record.version for record in group])):
-        found = cluster.query_all(others, proposals.for_departure, app, _names(group))
-        operations += [Retire(app, node, proposal.trees) for node, proposal in sorted(found.items()) if proposal.trees]
+        found = cluster.query_all(others, data_plans.for_departure, app, _names(group))
+        operations += [
+            Retire(app, node, data_plan.trees) for node, data_plan in sorted(found.items()) if data_plan.trees
+        ]
     return operations
 
 

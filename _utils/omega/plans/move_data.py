@@ -6,7 +6,7 @@ import itertools
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from omega.apps.data import proposals, store
+from omega.apps.data import data_plans, store
 from omega.apps.data.model import INCOMING
 from omega.apps.migrate import directory, rsync
 from omega.apps.migrate.directory import DirectoryState
@@ -136,8 +136,8 @@ def _gather_node(cluster: Cluster, node: str, version: AppVersion, paths: list[s
     report = cluster.query(node, preflight.inspect, version.without_settings())
     # Not a `query`, whose timeout is too short for a large directory.
     directories = {path: cluster.call(node, directory.read_state, path) for path in paths}
-    shared = cluster.query(node, proposals.for_arrival, version.without_settings(), group).left
-    former = cluster.query(node, proposals.for_departure, version.name, group).trees
+    shared = cluster.query(node, data_plans.for_arrival, version.without_settings(), group).untouched
+    former = cluster.query(node, data_plans.for_departure, version.name, group).trees
     staged = {}
     for checkpoint in cluster.query(node, store.read_all, version.name):
         for path, state in directories.items():

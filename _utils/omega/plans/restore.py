@@ -10,8 +10,8 @@ import time
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 
-from omega.apps.data import kept, proposals, store
-from omega.apps.data.model import INCOMING, Proposal
+from omega.apps.data import data_plans, kept, store
+from omega.apps.data.model import INCOMING, DataPlan
 from omega.apps.images.images import ImageFacts
 from omega.apps.model import ownership, permissions
 from omega.apps.model.trees import Tree
@@ -22,7 +22,7 @@ from omega.apps.records.record_store import AppRecord
 from omega.apps.run import control, preflight, release
 from omega.backup.restore.calls import BackupContents
 from omega.plans import approval, backups
-from omega.plans.attempt import Attempt, add_data, describe_fate
+from omega.plans.attempt import Attempt, add_data, describe_outcome
 from omega.plans.base import Operation, Plan, Question
 from omega.plans.cluster import Cluster
 from omega.plans.deploy import describe_changes
@@ -71,7 +71,7 @@ class RestoreFacts:
     current: AppRecord
     admission: approval.Admission
     backup: AppBackup
-    proposal: Proposal
+    data_plan: DataPlan
     images: Mapping[str, ImageFacts]
     has_label: bool = True
     has_way_back: bool = True
@@ -132,11 +132,11 @@ def gather(
         cluster.warn("warning: the master no longer has the version that wrote this backup: the current one will start")
     target = approval.earlier_record(cluster, earlier or current, current, options.timeout)
     admission = approval.admit(cluster, current, target, options.allow)
-    proposal = cluster.query(
-        node, proposals.for_backup, current.version, target.version, contents.trees, contents.media
+    data_plan = cluster.query(
+        node, data_plans.for_backup, current.version, target.version, contents.trees, contents.media
     )
     known = _read_images(cluster, current, target)
-    return RestoreFacts(current, admission, backup, proposal, known, has_label, has_way_back)
+    return RestoreFacts(current, admission, backup, data_plan, known, has_label, has_way_back)
 
 
 def _read_images(cluster: Cluster, current: AppRecord, target: AppRecord) -> dict[str, ImageFacts]:
@@ -212,10 +212,10 @@ def plan_restore(facts: RestoreFacts, options: AppRestoreOptions) -> Plan:
     if lost := facts.lost_node:
         plan.notes.append(f"the app leaves {lost}; what it has written there since that backup stays behind")
         plan.notes.append(f"if {lost} is only cut off, switch it off: it runs the app until it reaches a manager")
-    if facts.proposal.lacking and not options.incomplete:
-        statement = f"the app would mix that backup with its present {', '.join(facts.proposal.lacking)}"
+    if facts.data_plan.unsaved and not options.incomplete:
+        statement = f"the app would mix that backup with its present {', '.join(facts.data_plan.unsaved)}"
         hint = "choose another backup with --at; to go on anyway, add --incomplete"
-        if facts.proposal.lacking.keys() <= {tree.path for tree in facts.proposal.libraries}:
+        if facts.data_plan.unsaved.keys() <= {tree.path for tree in facts.data_plan.libraries}:
             hint = (
                 "to get only its missing files, add --incomplete;"
                 " to have it replaced, label it `own` and deploy: see `rpiomega help data libraries`"
@@ -224,15 +224,15 @@ def plan_restore(facts: RestoreFacts, options: AppRestoreOptions) -> Plan:
 
     fallback = current if facts.has_way_back else None
     start = RestoredRelease(target, current, fallback, "was restored", has_label=facts.has_label)
-    add_data(plan, start, facts.proposal)
-    if paths := [tree.path for tree in facts.proposal.libraries]:
+    add_data(plan, start, facts.data_plan)
+    if paths := [tree.path for tree in facts.data_plan.libraries]:
         plan.notes.append(f"these only get the files that they lack: {', '.join(paths)}")
-    if facts.proposal.left or facts.proposal.libraries:
+    if facts.data_plan.untouched or facts.data_plan.libraries:
         plan.notes.append(f"note: to replace a file of a library: rpiomega restore file {start.app}:PATH")
     if facts.has_label:
-        plan.notes.append(describe_fate(start, facts.backup.time))
+        plan.notes.append(describe_outcome(start, facts.backup.time))
     plan.operations += [
-        Stage(facts.backup, start, facts.proposal.libraries),
+        Stage(facts.backup, start, facts.data_plan.libraries),
         Attempt(start, history.RESTORE, facts.images),
     ]
     return plan

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, replace
 
-from omega.apps.data import proposals, store
-from omega.apps.data.model import FAILED, UPDATE, Checkpoint, Proposal
+from omega.apps.data import data_plans, store
+from omega.apps.data.model import FAILED, UPDATE, Checkpoint, DataPlan
 from omega.apps.images.images import ImageFacts
 from omega.apps.model import image_names
 from omega.apps.model.version import ONCE, AppVersion
@@ -19,11 +19,11 @@ from omega.apps.records.history import HistoryEntry
 from omega.apps.records.record_store import AppRecord
 from omega.apps.run import control, preflight
 from omega.plans import approval
-from omega.plans.attempt import Attempt, add_data, describe_fate
+from omega.plans.attempt import Attempt, add_data, describe_outcome
 from omega.plans.base import Plan, Question
 from omega.plans.cluster import Cluster
 from omega.plans.deploy import describe_changes
-from omega.plans.facts import propose_checkpoint, read_app_record, read_images, reconcile
+from omega.plans.facts import plan_checkpoint, read_app_record, read_images, reconcile
 from omega.plans.operations import RELEASE_INTERRUPTED, Release
 from omega.system import rfc3339
 from omega.system.errors import BadInput, Failure, Refused
@@ -117,7 +117,7 @@ class RollbackFacts:
 
     :param target: the record of `entry`, for the app's current node
     :param checkpoint: the data to return to; None: the current data stays
-    :param proposal: how the node would save the current data
+    :param data_plan: how the node would save the current data
     :param questions: of `approval`
     """
 
@@ -126,7 +126,7 @@ class RollbackFacts:
     entry: HistoryEntry
     images: Mapping[str, ImageFacts]
     checkpoint: Checkpoint | None
-    proposal: Proposal
+    data_plan: DataPlan
     questions: Collection[Question] = ()
 
 
@@ -154,12 +154,12 @@ def gather_rollback(cluster: Cluster, app: str, request: RollbackRequest) -> Rol
     version = admission.record.version
     _require_runnable(cluster, node, version)
     known = read_images(cluster, node, version, current.version)
-    proposal = Proposal()
+    data_plan = DataPlan()
     if checkpoint:
-        proposal = cluster.query(node, proposals.for_checkpoint, version, checkpoint.id)
+        data_plan = cluster.query(node, data_plans.for_checkpoint, version, checkpoint.id)
     elif request.with_backup:
-        proposal = propose_checkpoint(cluster, node, version)
-    return RollbackFacts(current, admission.record, entry, known, checkpoint, proposal, admission.questions)
+        data_plan = plan_checkpoint(cluster, node, version)
+    return RollbackFacts(current, admission.record, entry, known, checkpoint, data_plan, admission.questions)
 
 
 def choose_entry(entries: list[HistoryEntry], current: AppVersion, requested: str) -> HistoryEntry:
@@ -225,9 +225,9 @@ def plan_rollback(facts: RollbackFacts, request: RollbackRequest) -> Plan:
     plan = Plan([*facts.questions], notes=list(_notes(facts)), interrupt_hint=RELEASE_INTERRUPTED)
     source = facts.checkpoint.id if facts.checkpoint else ""
     release = Release(facts.target, facts.current, facts.current, "was rolled back", source=source, is_rollback=True)
-    add_data(plan, release, facts.proposal, request.with_backup)
+    add_data(plan, release, facts.data_plan, request.with_backup)
     if facts.checkpoint:
-        plan.notes.append(describe_fate(release, facts.checkpoint.created))
+        plan.notes.append(describe_outcome(release, facts.checkpoint.created))
     plan.operations.append(Attempt(release, history.ROLLBACK, facts.images))
     return plan
 

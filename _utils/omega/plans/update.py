@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import Generic, TypeVar
 
-from omega.apps.data.model import Proposal
+from omega.apps.data.model import DataPlan
 from omega.apps.images import images, registry_errors
 from omega.apps.images.images import ImageFacts
 from omega.apps.records import history
@@ -26,7 +26,7 @@ from omega.plans.cluster import Cluster, SiteFacts
 from omega.plans.facts import (
     ResolvedImages,
     manager_logins,
-    propose_checkpoint,
+    plan_checkpoint,
     read_images,
     read_running_state,
     read_stack_images,
@@ -73,7 +73,7 @@ class UpdateFacts(Generic[Record]):
     :param now: the Unix time
     :param data_nodes: the nodes that have a stack's data
     :param back_up: backs up some `data_nodes` now, and returns {node: error} of the backups that have failed
-    :param proposal: how its node would save an app's data
+    :param data_plan: how its node would save an app's data
     :param is_stopped: the owner has stopped a service
     :param images: the deployed ones and their successors
     :param unavailable: the errors of the images that their registries no longer offer
@@ -90,7 +90,7 @@ class UpdateFacts(Generic[Record]):
     now: float
     data_nodes: Collection[str] = ()
     back_up: NodeBackup | None = None
-    proposal: Proposal = field(default_factory=Proposal)
+    data_plan: DataPlan = field(default_factory=DataPlan)
     is_stopped: bool = False
     images: Mapping[str, ImageFacts] = field(default_factory=dict)
     unavailable: Collection[Refused] = ()
@@ -159,7 +159,7 @@ def prepare_update(cluster: Cluster, facts: UpdateFacts[AppRecord], options: Upd
     if not options.with_backup:
         return facts
     # After the pull, because a local checkpoint must fit beside the new images.
-    return replace(facts, proposal=propose_checkpoint(cluster, node, new))
+    return replace(facts, data_plan=plan_checkpoint(cluster, node, new))
 
 
 def gather_stack(
@@ -223,7 +223,7 @@ def _add_release(plan: Plan, facts: UpdateFacts[DeploymentRecord], old: AppRecor
         plan.operations += data_path_questions(old, new, facts.images)
     unattended = options.origin == history.AUTOMATIC
     start = Release(new, deployed=old, fallback=old, outcome="was updated", unattended=unattended)
-    add_data(plan, start, facts.proposal, options.with_backup)
+    add_data(plan, start, facts.data_plan, options.with_backup)
     plan.operations.append(Attempt(start, options.origin, facts.images))
 
 
@@ -265,8 +265,8 @@ def _add_backup(plan: Plan, facts: UpdateFacts[DeploymentRecord], with_backup: b
     if nodes and not with_backup:
         plan.notes.append("warning: updating without a backup")
         return
-    if lacking := sorted(nodes.difference(facts.site.backed_up)):
-        statement = f"the data of {facts.name} on {', '.join(lacking)} has no backup, and a failure could damage it"
+    if unsaved := sorted(nodes.difference(facts.site.backed_up)):
+        statement = f"the data of {facts.name} on {', '.join(unsaved)} has no backup, and a failure could damage it"
         hint = "see `rpiomega help backup`; to go on anyway, add --no-backup"
         plan.operations.append(Question("no_backup", statement, hint))
     if backed_up := sorted(nodes.intersection(facts.site.backed_up)):

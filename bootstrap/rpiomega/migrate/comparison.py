@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 
 from omega.apps.migrate.settings import Settings
-from omega.apps.migrate.survey import Container, Image, Original
+from omega.apps.migrate.survey import Image, Original, OriginalContainer
 from omega.apps.model import image_names
 from omega.system.service_data import is_anonymous, is_system_path
 from rpiomega.migrate import translation
@@ -84,7 +84,7 @@ def _planned(service: Section, model: Section, image: Image) -> Settings:
     return planned
 
 
-def _between_replicas(name: str, containers: list[Container]) -> Iterator[Difference]:
+def _between_replicas(name: str, containers: list[OriginalContainer]) -> Iterator[Difference]:
     """All containers of an app's service get the same volumes, so the data of only one would arrive."""
     sources: dict[str, set[str]] = {}
     for container in containers:
@@ -98,7 +98,9 @@ def _between_replicas(name: str, containers: list[Container]) -> Iterator[Differ
 # Each of the following functions changes both sides, so that two spellings of one setting become equal.
 
 
-def _align_names(running: Settings, planned: Settings, container: Container, service: Section, project: str) -> None:
+def _align_names(
+    running: Settings, planned: Settings, container: OriginalContainer, service: Section, project: str
+) -> None:
     """Docker and Compose give a container a name and a host name by themselves."""
     usual = re.fullmatch(rf"{re.escape(project)}[-_]{re.escape(container.service)}[-_][0-9]+", container.name)
     if "container_name" in service or not usual:
@@ -118,7 +120,7 @@ def _align_names(running: Settings, planned: Settings, container: Container, ser
         planned["Config.Image"] = [image_names.full_tag(service["image"])]
 
 
-def _align_aliases(running: Settings, planned: Settings, container: Container, service: Section) -> None:
+def _align_aliases(running: Settings, planned: Settings, container: OriginalContainer, service: Section) -> None:
     """A container's own names are among its aliases, and its links are listed once for each network."""
     own = {container.name, container.service, *container.settings.get("Config.Hostname", [])}
     for side in (running, planned):
@@ -198,7 +200,7 @@ def _source(mount: list[str]) -> str:
     return next((word.removeprefix("Source=") for word in mount if word.startswith("Source=")), "")
 
 
-def _add_definitions(running: Settings, planned: Settings, container: Container, model: Section) -> None:
+def _add_definitions(running: Settings, planned: Settings, container: OriginalContainer, model: Section) -> None:
     """Add the networks and volumes that Compose would create again. Docker chooses the addresses that nobody names."""
     for network in model["networks"].values():
         name = network["name"]

@@ -6,7 +6,7 @@ import posixpath
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
 
-from omega.apps.migrate.survey import Container, Mount, Original, PathFacts
+from omega.apps.migrate.survey import Mount, Original, OriginalContainer, PathFacts
 from omega.apps.model import mounts, ownership
 from omega.apps.model.ownership import Claim
 from omega.system.service_data import is_anonymous, is_system_path, within
@@ -73,7 +73,7 @@ def collect(original: Original, project: Project) -> list[DataPath]:
     return sorted(found.values(), key=lambda item: item.label)
 
 
-def _label(original: Original, container: Container, mount: Mount) -> str:
+def _label(original: Original, container: OriginalContainer, mount: Mount) -> str:
     if mount.volume and is_anonymous(mount.volume):
         return f"{container.service}:{mount.target}"
     if mount.volume:
@@ -92,7 +92,7 @@ def left_behind(original: Original, data: Collection[DataPath], written: Collect
     """
     labels = [f"volume {name}" for name in original.idle_volumes]
     mounted = [(container, mount) for container in original.containers for mount in container.mounts]
-    mounted += [(Container("", ""), Mount("", True, path)) for path in written]
+    mounted += [(OriginalContainer("", ""), Mount("", True, path)) for path in written]
     for container, mount in mounted:
         is_data = mount.is_writable and (mount.volume or not is_system_path(mount.path or "/"))
         if is_data and mount.path and not any(item.origin and within(mount.path, item.origin) for item in data):
@@ -168,7 +168,7 @@ def _keep_together(paths: Collection[DataPath]) -> None:
                 pending.append(item)
 
 
-def other_users(data: Collection[DataPath], containers: Collection[Container]) -> Iterator[str]:
+def other_users(data: Collection[DataPath], containers: Collection[OriginalContainer]) -> Iterator[str]:
     """Yield a warning for each of these containers that shares data which is copied: the two will differ."""
     for item in data:
         if item.outcome != COPIED or not item.origin:

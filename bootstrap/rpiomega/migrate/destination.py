@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from omega.apps.data import proposals, store
+from omega.apps.data import data_plans, store
 from omega.apps.data.model import INCOMING
 from omega.apps.migrate import arrival, rsync, survey
 from omega.apps.migrate.survey import PathFacts
@@ -46,7 +46,7 @@ class Destination:
         self._former: list[Tree] = []  # what an interrupted import has installed
         names = [candidate.name for candidate in self._group]
         for name in names:
-            self._former += cluster.query(node, proposals.for_departure, name, names).trees
+            self._former += cluster.query(node, data_plans.for_departure, name, names).trees
         self._copied: list[str] = []  # the host paths and volumes that an earlier `imported_app` brings
         self._problems: list[str] = []
         for item in self._data:

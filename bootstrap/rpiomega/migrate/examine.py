@@ -12,7 +12,7 @@ from pathlib import Path
 from omega.apps.data import libraries
 from omega.apps.images import images
 from omega.apps.migrate import originals, survey
-from omega.apps.migrate.survey import Container, Original, Survey
+from omega.apps.migrate.survey import Original, OriginalContainer, Survey
 from omega.apps.model import groups, image_names, ownership, permissions
 from omega.apps.model.mounts import normalized
 from omega.apps.model.path_index import PathIndex
@@ -162,7 +162,7 @@ class Examination:
         found = self.cluster.query(self.host.name, survey.with_content, absolute) if absolute else []
         return [path for path in absolute if path in found]
 
-    def _other_users(self, candidate: Candidate, without: Collection[str]) -> list[Container]:
+    def _other_users(self, candidate: Candidate, without: Collection[str]) -> list[OriginalContainer]:
         """Return the containers that mount a part of a candidate's data, `without` those of some projects."""
         keys = [key for item in candidate.data for key in (item.origin, item.volume) if key]
         users = [user for key in keys for user in self._users.overlapping(key)]
@@ -361,9 +361,9 @@ class Examination:
         return {path: ownership.LIBRARY if guesses.get(path) else libraries.UNDECIDED for path in paths}
 
 
-def _index_by_data(found: Survey) -> PathIndex[tuple[str, Container]]:
+def _index_by_data(found: Survey) -> PathIndex[tuple[str, OriginalContainer]]:
     """Return (its project or "", container) by the paths and volumes that it mounts."""
-    index = PathIndex[tuple[str, Container]]()
+    index = PathIndex[tuple[str, OriginalContainer]]()
     users = [("", container) for container in found.loose]
     users += [(original.name, container) for original in found.projects for container in original.containers]
     for user in users:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import posixpath
 from typing import Any
 
-from omega.apps.migrate.survey import Container
+from omega.apps.migrate.survey import OriginalContainer
 from omega.apps.model import mounts
 from rpiomega.apps.project.compose import Project
 from rpiomega.migrate import data
@@ -41,7 +41,7 @@ def _service(candidate: Candidate, name: str) -> dict[str, Any]:
     return service
 
 
-def _keep_environment(candidate: Candidate, container: Container, service: dict[str, Any]) -> None:
+def _keep_environment(candidate: Candidate, container: OriginalContainer, service: dict[str, Any]) -> None:
     running = container.environment
     written = service.get("environment", {})
     others = {key: running[key] for key, value in written.items() if key in running and running[key] != value}
@@ -51,7 +51,7 @@ def _keep_environment(candidate: Candidate, container: Container, service: dict[
         candidate.notes.append(f"service {container.service} runs with other values than the files have for {names}")
 
 
-def _keep_name(candidate: Candidate, container: Container, service: dict[str, Any]) -> None:
+def _keep_name(candidate: Candidate, container: OriginalContainer, service: dict[str, Any]) -> None:
     """Compose 1 has named containers otherwise, and proxies refer to them."""
     is_single = [other.service for other in candidate.original.containers].count(container.service) == 1
     if is_single and "container_name" not in service and container.name == f"{candidate.name}_{container.service}_1":

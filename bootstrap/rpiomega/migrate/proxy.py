@@ -17,7 +17,7 @@ from rpiomega.apps.deploy import proxy as question
 from rpiomega.apps.project import ingress
 from rpiomega.apps.project.compose import Project
 from rpiomega.apps.proxy import handover, overrides, recognition
-from rpiomega.apps.proxy.container import Container
+from rpiomega.apps.proxy.container import ProjectService
 from rpiomega.apps.proxy.handover import Household
 from rpiomega.apps.proxy.known import TRAEFIK
 from rpiomega.apps.proxy.overrides import Overrides
@@ -166,17 +166,17 @@ class ProxyImport:
         domain = self.cluster.session.site.ingress.domain
         return Household(containers, list(filter(None, addresses)), taken, domain, recognition.find(containers))
 
-    def _containers(self, candidate: Candidate, project: Project) -> list[Container]:
+    def _containers(self, candidate: Candidate, project: Project) -> list[ProjectService]:
         def reader(pattern: str) -> dict[str, str] | None:
             return self.cluster.query(self.host.name, small_files.read, pattern)
 
         created = {container.service: container for container in candidate.original.containers}
         containers = []
         for name, service in project.services.items():
-            container = Container(project, name)
+            container = ProjectService(project, name)
             if name in created:
                 mounts = {mount.target: mount.path or "" for mount in created[name].mounts}
-                container = Container(project, name, mounts, reader, created[name].exposed)
+                container = ProjectService(project, name, mounts, reader, created[name].exposed)
             if recognition.program_of(service) and candidate.problems:
                 container = replace(container, unread=REFUSED)
             elif recognition.program_of(service) and "environment" in candidate.override.get("services", {}).get(
@@ -200,7 +200,7 @@ class ProxyImport:
         return record.version.address if proxy.container.name in record.services else question.INGRESS
 
 
-def _as_reported(container: survey.Container, project: str, unread: str) -> Container:
+def _as_reported(container: survey.OriginalContainer, project: str, unread: str) -> ProjectService:
     """Return what Docker's report says about a container whose files are not known."""
     prefix = "Config.Labels."
     labels = {
@@ -219,7 +219,7 @@ def _as_reported(container: survey.Container, project: str, unread: str) -> Cont
     name = container.service or container.name
     networks = {network: {"name": network} for network in container.networks}
     model = {"name": project, "services": {name: service}, "networks": networks}
-    return Container(Project([], model, {}, "", []), name, image_ports=container.exposed, unread=unread)
+    return ProjectService(Project([], model, {}, "", []), name, image_ports=container.exposed, unread=unread)
 
 
 def _withhold_labels(candidates: Sequence[Candidate]) -> list[str]:

@@ -16,7 +16,7 @@ import restic_repository
 from simulated_docker import SimulatedNode, install, version_of
 
 from omega.agent import rpc
-from omega.apps.data import backends, file_servers, kept, model, proposals, scope, shadow_upload, storage, store
+from omega.apps.data import backends, data_plans, file_servers, kept, model, scope, shadow_upload, storage, store
 from omega.apps.data.model import BACKUP, COPY, DISPLACED, FAILED, LIFETIME, ROLLBACK, UPDATE
 from omega.apps.migrate import rsync
 from omega.apps.model import naming, ownership
@@ -72,8 +72,8 @@ def set_up_backups(node):
 
 def activate(version, checkpoint=COPY, source=""):
     """Release a version with the trees that a plan would get."""
-    proposal = proposals.for_checkpoint(version, source) if source else proposals.for_update(version)
-    return release.activate(version, ReleaseOptions(0, checkpoint, proposal.trees, source, time.time()))
+    data_plan = data_plans.for_checkpoint(version, source) if source else data_plans.for_update(version)
+    return release.activate(version, ReleaseOptions(0, checkpoint, data_plan.trees, source, time.time()))
 
 
 def update(image, binds=(), checkpoint=COPY, restore=""):
@@ -114,7 +114,7 @@ def test_a_first_version_that_has_never_worked_is_returned_to_only_from_another_
     release.activate(first, ReleaseOptions(0))
     node.containers["web"]["Status"] = "Up (unhealthy)"
     second = version_of(image, service={"environment": {"PASSWORD": "corrected"}})
-    trees = proposals.for_update(second).trees
+    trees = data_plans.for_update(second).trees
     release.activate(second, ReleaseOptions(0, COPY, trees, release=time.time(), may_retry=True))
     assert node.app.installed() == (first if rolls_back else second)
     assert bool(store.read_all("shop")) == rolls_back
@@ -137,7 +137,7 @@ def test_the_data_returns_as_it_was_at_the_stop_and_nothing_else_changes(node, t
     node.add_container("scanner", Mounts=[{"Source": str(inbox), "RW": True}])
     binds = [data, single, inbox.parent]
     update("old", binds)
-    assert proposals.for_update(version_of("new")).kind == kind
+    assert data_plans.for_update(version_of("new")).kind == kind
     expected = {}
 
     def stop_after_a_last_write(app, version, only=(), stop=App.stop):
@@ -334,7 +334,7 @@ def test_nothing_starts_until_the_data_has_returned(node, monkeypatch):
 def test_on_a_full_disk_what_the_failed_version_wrote_is_renamed_aside(node, monkeypatch):
     update("old")
     monkeypatch.setattr(files, "free_bytes", lambda path: 0)
-    assert proposals.for_update(version_of("new")).problem
+    assert data_plans.for_update(version_of("new")).problem
     update("crashing")
     assert node.journal == ["db", "old", "db", "old"]
     (displaced,) = kept_of(DISPLACED)
@@ -475,10 +475,10 @@ def test_a_path_that_is_not_the_apps_alone_is_named_and_left_out(node, tmp_path,
     settings = {"no backup": {"volumes": {str(media): "no"}}, "backup disk": {"disk": str(tmp_path), "cluster": "home"}}
     monkeypatch.setattr(backends.BackupSnapshot, "problem", lambda *_: "")
     Path(layout.BACKUP_SETTINGS).write_text(json.dumps(settings.get(writer, {})))
-    found = proposals.for_update(version)
+    found = data_plans.for_update(version)
     assert found.kind
-    assert list(found.lacking) == ([str(media)] if writer == "no backup" else [])
-    assert list(found.left) == ([] if writer in ("nobody", "no backup") else [str(media)])
+    assert list(found.unsaved) == ([str(media)] if writer == "no backup" else [])
+    assert list(found.untouched) == ([] if writer in ("nobody", "no backup") else [str(media)])
     assert (str(media) in [tree.path for tree in found.trees]) == (writer == "nobody")
 
 

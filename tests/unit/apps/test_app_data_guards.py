@@ -11,7 +11,7 @@ from simulated_docker import version_of
 from test_app_checkpoints import activate, create_node, kept_of, set_up_backups, update
 from test_app_node import with_upload
 
-from omega.apps.data import aside, proposals, storage
+from omega.apps.data import aside, data_plans, storage
 from omega.apps.data.model import BACKUP, COPY, DISPLACED
 from omega.apps.migrate import directory
 from omega.apps.model import naming
@@ -128,7 +128,7 @@ def test_a_rollback_leaves_and_names_a_part_of_its_data_that_is_now_shared(node)
     update("old", [films])
     checkpoint = activate(version_with(films, service_data.SHARED)).checkpoint
     film = add_film(films)
-    left = list(proposals.for_checkpoint(version_of("old", [films]), checkpoint).left)
+    left = list(data_plans.for_checkpoint(version_of("old", [films]), checkpoint).untouched)
     assert not update("old", [films], restore=checkpoint).error
     assert film.exists()
     assert left == [str(films)]
@@ -151,8 +151,8 @@ def test_a_rollback_with_data_saves_the_folder_of_a_version_that_writes_nothing(
     version.services["db"]["volumes"][0]["read_only"] = True
     update("old")
     checkpoint = activate(version).checkpoint
-    assert not proposals.for_update(version).kind
-    assert proposals.for_checkpoint(version_of("old"), checkpoint).kind
+    assert not data_plans.for_update(version).kind
+    assert data_plans.for_checkpoint(version_of("old"), checkpoint).kind
 
 
 @pytest.mark.parametrize(("kind", "is_automatic"), [(COPY, False), (COPY, True), (BACKUP, True)])

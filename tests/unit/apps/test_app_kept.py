@@ -8,7 +8,7 @@ import pytest
 from simulated_docker import version_of
 from test_app_checkpoints import activate, create_node, fail, kept_of, set_up_backups, update
 
-from omega.apps.data import aside, backends, file_access, kept, model, proposals, store
+from omega.apps.data import aside, backends, data_plans, file_access, kept, model, store
 from omega.apps.data.model import ASIDE, BACKUP, COPY, DISPLACED, FAILED, REPLACED, RESTORE
 from omega.apps.migrate import departure
 from omega.apps.model import naming
@@ -41,7 +41,7 @@ def copy_in(checkpoint, path):
 
 def stage(node, version, *paths):
     """Return the options that restore a backup in which the app's folder and these paths have the file `day`."""
-    trees = proposals.for_backup(
+    trees = data_plans.for_backup(
         node.app.installed(), version, [Tree(str(path)) for path in (node.folder, *paths)], []
     ).trees
     incoming = store.open_incoming("shop", trees, "a", 100.0)
@@ -250,7 +250,7 @@ def test_kept_data_follows_the_apps_folders_to_another_disk(node, photos, monkey
     store.expire()
     assert copy_in(kept_of(DISPLACED)[0], photo).exists()
     with pytest.raises(Failure):
-        proposals.for_checkpoint(version_of("old", [photos]), checkpoint)
+        data_plans.for_checkpoint(version_of("old", [photos]), checkpoint)
 
 
 def test_renames_overwrite_nothing_and_follow_no_link(tmp_path):

@@ -9,7 +9,7 @@ from simulated_docker import version_of
 from test_app_checkpoints import activate, create_node
 from test_app_kept import copy_in, write
 
-from omega.apps.data import file_servers, kept, libraries, proposals, store
+from omega.apps.data import data_plans, file_servers, kept, libraries, store
 from omega.apps.data.libraries import UNDECIDED
 from omega.apps.data.model import ASIDE
 from omega.apps.model.ownership import OWN
@@ -65,14 +65,14 @@ class Album:
 def restore(node, version, saved, media=()):
     """Do the node's part of `restore app` for a backup with these files. Return the number of the added ones."""
     contents = [Tree(str(node.folder)), Tree(str(node.root), ["APP_DATA"])]
-    proposal = proposals.for_backup(version, version, contents, media)
-    incoming = store.open_incoming("shop", [*proposal.trees, *proposal.libraries], "a", 100.0)
+    data_plan = data_plans.for_backup(version, version, contents, media)
+    incoming = store.open_incoming("shop", [*data_plan.trees, *data_plan.libraries], "a", 100.0)
     for tree in incoming.trees:
         copy_in(incoming, tree.path).mkdir(parents=True, exist_ok=True)
     for path in (*saved, node.folder / "volumes/db/rows"):
         write(copy_in(incoming, path), "saved")
-    added = sum(kept.add_missing("shop", incoming.id, tree.path) for tree in proposal.libraries)
-    assert not release.activate(version, ReleaseOptions(0, ASIDE, proposal.trees, incoming.id)).error
+    added = sum(kept.add_missing("shop", incoming.id, tree.path) for tree in data_plan.libraries)
+    assert not release.activate(version, ReleaseOptions(0, ASIDE, data_plan.trees, incoming.id)).error
     return added
 
 
@@ -85,7 +85,7 @@ def test_a_rollback_leaves_a_mount_that_is_full_of_photos_by_now(node, spelling,
     checkpoint = activate(album.version("new")).checkpoint
     album.fill()
     photo = write(album.path / "new.jpg")
-    assert str(album.path) in proposals.for_checkpoint(album.version("old"), checkpoint).left
+    assert str(album.path) in data_plans.for_checkpoint(album.version("old"), checkpoint).untouched
     assert not activate(album.version("old"), source=checkpoint).error
     assert photo.exists()
     assert node.journal == ["db", "old", "db", "old"]
@@ -117,7 +117,7 @@ def test_a_few_pictures_beside_settings_are_no_library(node):
     album = Album(node, "volume")
     for name in ("logo.png", "icon.png", "settings.json"):
         write(album.path / name)
-    assert not proposals.for_update(album.version("new")).left
+    assert not data_plans.for_update(album.version("new")).untouched
 
 
 def test_no_release_passes_over_the_database_in_a_guessed_library_unasked(node):
@@ -126,12 +126,12 @@ def test_no_release_passes_over_the_database_in_a_guessed_library_unasked(node):
     album.fill()
     write(album.path / "catalogue.db")
     version = album.version("old")
-    for proposal in (
-        proposals.for_update(version),
-        proposals.for_checkpoint(version, checkpoint),
-        proposals.for_backup(version, version, [Tree(str(node.folder))], []),
+    for data_plan in (
+        data_plans.for_update(version),
+        data_plans.for_checkpoint(version, checkpoint),
+        data_plans.for_backup(version, version, [Tree(str(node.folder))], []),
     ):
-        assert list(proposal.lacking) == [str(album.path)]
+        assert list(data_plan.unsaved) == [str(album.path)]
 
 
 @pytest.mark.parametrize("spelling", SPELLINGS)

@@ -4,7 +4,7 @@ import pytest
 from simulated_apps import bind, version_of
 
 from omega.apps.model.mounts import Access, Mount
-from omega.backup.facts import BackupFacts, Container, PathInfo, Volume
+from omega.backup.facts import BackupContainer, BackupFacts, PathInfo, Volume
 from omega.backup.plan import plan
 from omega.backup.restore.destinations import Destinations
 from omega.backup.settings import BackupSettings
@@ -20,7 +20,7 @@ DOCKER = "/var/lib/docker"
 def test_data_in_a_directory_of_the_system(path):
     assert version_of(mounts=[bind(path)]).host_data() == [path]
     assert Mount(path, writable=True).access == Access.ROOT
-    user = Container("1", "web", "running", volumes=(path,))
+    user = BackupContainer("1", "web", "running", volumes=(path,))
     facts = BackupFacts((Volume(path, path=path),), (user,), {path: PathInfo("folder")}, docker_root=DOCKER)
     assert [group.paths for group in plan(facts, BackupSettings("pi1")).groups] == [(path,)]
     Destinations((path,), DOCKER).require(path, "web")

@@ -7,8 +7,8 @@ import pytest
 import simulated_docker
 from simulated_docker import version_of
 
-from omega.apps.data import proposals
-from omega.apps.data.model import COPY, Proposal
+from omega.apps.data import data_plans
+from omega.apps.data.model import COPY, DataPlan
 from omega.apps.images import image_space, images, registry, remote_image, unused
 from omega.apps.images.registry_errors import DISK_FULL, WITHDRAWN, RegistryProblem
 from omega.apps.run import docker_api, release, replicas
@@ -98,8 +98,8 @@ def test_unused_images_also_make_way_for_a_checkpoint(card, monkeypatch, dry_run
         return function(*arguments)
 
     def for_update(_version):
-        return Proposal(kind=COPY) if card.free > 200 * MB else Proposal(problem="it does not fit")
+        return DataPlan(kind=COPY) if card.free > 200 * MB else DataPlan(problem="it does not fit")
 
-    monkeypatch.setattr(proposals, "for_update", for_update)
+    monkeypatch.setattr(data_plans, "for_update", for_update)
     cluster = SimpleNamespace(query=run, call=run, dry_run=dry_run)
-    assert bool(facts.propose_checkpoint(cluster, "pi1", version_of("v3")).problem) == dry_run
+    assert bool(facts.plan_checkpoint(cluster, "pi1", version_of("v3")).problem) == dry_run

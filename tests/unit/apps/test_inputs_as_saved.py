@@ -11,7 +11,7 @@ from omega.system import small_files
 from rpiomega.apps.project import compose, inputs, literal_values
 from rpiomega.apps.project.compose import Project
 from rpiomega.apps.proxy import recognition
-from rpiomega.apps.proxy.container import Container
+from rpiomega.apps.proxy.container import ProjectService
 from rpiomega.errors import BadInput
 from rpiomega.migrate import findings
 from rpiomega.migrate.candidate import Candidate, OldHost
@@ -66,7 +66,7 @@ def test_a_compose_file_in_latin_1_is_refused_for_its_encoding(tmp_path):
 def test_a_caddyfile_may_have_a_byte_order_mark(tmp_path):
     file = tmp_path / "Caddyfile"
     file.write_text("blog.example.org {\r\n  reverse_proxy blog:80\r\n}\r\n", encoding="utf-8-sig")
-    caddy = Container(project_of(image="caddy"), "main", {"/etc/caddy/Caddyfile": str(file)}, small_files.read)
+    caddy = ProjectService(project_of(image="caddy"), "main", {"/etc/caddy/Caddyfile": str(file)}, small_files.read)
     (proxy,) = recognition.find([caddy])
     assert [(route.names, route.problem) for route in proxy.routes] == [(["blog"], "")]
 
@@ -86,7 +86,7 @@ def test_a_proxys_configuration_may_be_a_config_without_a_file(source):
     project = project_of(image="caddy", configs=[{"source": "site", "target": "/etc/caddy/Caddyfile"}])
     project.model["configs"] = {"site": {"content": text} if source == "content" else {"environment": "SITE"}}
     project.variables["SITE"] = text
-    (proxy,) = recognition.find([Container(project, "main")])  # as in an import: Docker reports no mount for it
+    (proxy,) = recognition.find([ProjectService(project, "main")])  # as in an import: Docker reports no mount for it
     assert [(route.names, route.guard) for route in proxy.routes] == [(["blog"], "its `forward_auth`")]
 
 

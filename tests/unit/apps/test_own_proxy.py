@@ -15,7 +15,7 @@ from rpiomega.apps.deploy import proxy as question
 from rpiomega.apps.project import app, compose, ingress, names
 from rpiomega.apps.project.compose import Project
 from rpiomega.apps.proxy import handover, overrides, recognition
-from rpiomega.apps.proxy.container import Container
+from rpiomega.apps.proxy.container import ProjectService
 from rpiomega.apps.proxy.handover import Household
 from rpiomega.errors import BadInput
 from rpiomega.remote.session import Session
@@ -45,7 +45,9 @@ def container(name, files=None, **service):
     def read(pattern):
         return {path: text for path, text in files.items() if fnmatch.fnmatch(path, pattern)}
 
-    return Container(Project([Path("compose.yaml")], model, {}, "", []), "main", {path: path for path in files}, read)
+    return ProjectService(
+        Project([Path("compose.yaml")], model, {}, "", []), "main", {path: path for path in files}, read
+    )
 
 
 def household(image, files, labels=None, others=(), **settings):
@@ -436,7 +438,7 @@ def test_a_proxy_at_its_own_address_keeps_its_ports_beside_a_named_service(load)
 def test_the_overrides_of_an_import_mean_the_same_to_compose(load):
     text = ONE_FILE + "networks: {default: {name: proxy, external: true}}"
     project = load(text)
-    containers = [Container(project, name) for name in project.services]
+    containers = [ProjectService(project, name) for name in project.services]
     override = overrides.replacing(*recognition.find(containers), Household(containers)).files["home"]
     project = load(text, **{"import.yaml": compose_file.dumps(override)})
     assert (sorted(project.services), named_services(project)) == (["admin", "blog"], {"blog"})

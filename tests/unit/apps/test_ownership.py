@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from simulated_docker import version_of
 from test_app_checkpoints import activate, create_node
 
-from omega.apps.data import libraries, proposals
+from omega.apps.data import data_plans, libraries
 from omega.apps.model import ownership
 from omega.apps.model.ownership import LIBRARY, OWN, Claim
 from omega.apps.model.trees import Tree, common, covered
@@ -97,6 +97,6 @@ def test_a_database_in_a_library_is_data_that_the_checkpoint_lacks_unless_a_labe
     path = str(node.root / "photos")
     version = replace(version_of(binds=[path], service={"labels": {LABEL: label}}), uses={path: LIBRARY})
     activate(version)
-    assert not proposals.for_update(version).lacking
+    assert not data_plans.for_update(version).unsaved
     files.write(f"{path}/index.db", "")
-    assert bool(proposals.for_update(version).lacking) == asks
+    assert bool(data_plans.for_update(version).unsaved) == asks

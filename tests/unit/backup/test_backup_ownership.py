@@ -4,7 +4,7 @@ import pytest
 
 from omega.apps.model.naming import APP_LABEL
 from omega.apps.model.ownership import LIBRARY, OWN, Claim
-from omega.backup.facts import BackupFacts, Container, PathInfo, Volume
+from omega.backup.facts import BackupContainer, BackupFacts, PathInfo, Volume
 from omega.backup.plan import plan
 from omega.backup.settings import BackupSettings
 from omega.repository.manifest import exclude_matcher
@@ -22,7 +22,7 @@ def is_saved(file, *apps, **settings):
         if label and use == OWN:
             labels |= {"rpiomega.backup": label, "rpiomega.backup.dump": "dump"}
         exempt = {} if use == OWN else {path: label}
-        containers.append(Container(name, name, "running", labels=labels, volumes=(path,), exempt=exempt))
+        containers.append(BackupContainer(name, name, "running", labels=labels, volumes=(path,), exempt=exempt))
         claims.append(Claim(path, name, use))
     paths = {path: PathInfo("folder") for path, _ in apps}
     volumes = tuple(Volume(path, path=path) for path in paths)
@@ -55,7 +55,7 @@ def test_a_dump_does_not_replace_the_library_of_its_service():
     labels = {APP_LABEL: "shop", "rpiomega.backup": "dump", "rpiomega.backup.dump": "dump"}
     claims = (Claim("/mnt/db", "shop", OWN), Claim("/mnt/photos", "shop", LIBRARY))
     paths = {claim.path: PathInfo("folder") for claim in claims}
-    container = Container("1", "web", "running", labels=labels, volumes=tuple(paths))
+    container = BackupContainer("1", "web", "running", labels=labels, volumes=tuple(paths))
     volumes = tuple(Volume(path, path=path) for path in paths)
     groups = plan(
         BackupFacts(volumes, (container,), paths, docker_root="/docker", claims=claims), BackupSettings("pi1", paths=())

@@ -8,7 +8,7 @@ import pytest
 
 from omega.backup import config_files, first_backup, retention
 from omega.backup import facts as node_facts
-from omega.backup.facts import BackupFacts, Container, PathInfo, Volume
+from omega.backup.facts import BackupContainer, BackupFacts, PathInfo, Volume
 from omega.backup.plan import plan
 from omega.backup.restore import compare
 from omega.backup.settings import BackupSettings
@@ -26,7 +26,7 @@ def volume(name, **more):
 def container(name, *volumes, status="running", **labels):
     marks = {f"rpiomega.backup{key and '.' + key}": value for key, value in labels.get("labels", {}).items()}
     marks |= {"com.docker.swarm.service.name": labels["service"]} if "service" in labels else {}
-    return Container(name * 8, name, status, labels=marks, volumes=volumes, exempt=labels.get("exempt", {}))
+    return BackupContainer(name * 8, name, status, labels=marks, volumes=volumes, exempt=labels.get("exempt", {}))
 
 
 def facts(volumes=(), containers=(), paths=None, **more):
@@ -68,7 +68,7 @@ def test_opt_out_applies_only_if_no_other_container_opts_in():
 
 
 def test_the_consul_volume_belongs_to_the_consul_group_unless_configured():
-    agent = Container("c" * 8, "rpiomega-consul", "running", labels={"rpiomega.spec": "1"}, volumes=("kv",))
+    agent = BackupContainer("c" * 8, "rpiomega-consul", "running", labels={"rpiomega.spec": "1"}, volumes=("kv",))
     here = facts([volume("kv")], [agent])
     assert "volume:kv" not in named(plan(here, BackupSettings("pi1")))
     assert named(plan(here, BackupSettings("pi1", volumes={"kv": "hot"})))["volume:kv"].mode == "hot"

@@ -10,7 +10,7 @@ import pytest
 from omega.apps.data import kept
 from omega.apps.data.model import NODE, REPLACED
 from omega.backup import quiesce
-from omega.backup.facts import Container
+from omega.backup.facts import BackupContainer
 from omega.backup.restore import fetch, volume_users
 from omega.backup.restore import file as restore_file
 from omega.backup.restore import volume as restore_volume
@@ -130,7 +130,9 @@ def test_a_crash_looping_container_blocks_neither_backup_nor_restore(tmp_path, m
     )
     dirs = BackupDirs(state=str(tmp_path / "state"), run=str(tmp_path / "run"))
     client, data = SimpleNamespace(api=api), tmp_path / "_data"
-    with quiesce.paused(client, [Container("c1", "app", "restarting")], dirs.pause_journal, "1", ["db"]) as paused:
+    with quiesce.paused(
+        client, [BackupContainer("c1", "app", "restarting")], dirs.pause_journal, "1", ["db"]
+    ) as paused:
         data.mkdir()
     assert (paused.names, paused.problem, quiesce.pending(dirs.pause_journal)) == ([], "", [])
 

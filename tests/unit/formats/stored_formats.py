@@ -26,7 +26,7 @@ from omega.apps.records import history, placement_history, record_store, source_
 from omega.apps.records.update_notices import Notice
 from omega.apps.run import journal, runtime
 from omega.backup import disk_retention, inventory, repositories, save, state
-from omega.backup.facts import Container, Volume
+from omega.backup.facts import BackupContainer, Volume
 from omega.backup.master_restore import MasterFile
 from omega.backup.restore import fetch, replacement
 from omega.backup.settings import BackupDirs
@@ -733,7 +733,7 @@ class Manifest(Stored):
 
     def write(self):
         saved = Volume("front_db", path="/var/lib/docker/volumes/front_db/_data")
-        container = Container("c0ffee", "front_db.1", "running", IMAGE, "sha256:f00d", volumes=("front_db",))
+        container = BackupContainer("c0ffee", "front_db.1", "running", IMAGE, "sha256:f00d", volumes=("front_db",))
         group = SimpleNamespace(
             name="volume:front_db", mode="pause", exclude=[], volumes=[saved], containers=[container]
         )

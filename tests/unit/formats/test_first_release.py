@@ -131,7 +131,9 @@ def test_a_master_archive_returns_the_site_and_the_records(secrets, tmp_path):
 def test_a_shared_path_stays_out_of_the_backups_until_its_label_changes(node, monkeypatch):
     films = f"{node.root}/films"
     volume = backup_facts.Volume(films, path=films)
-    users = (backup_facts.Container("c0ffee", "blog-web-1", "running", volumes=(films,), exempt={films: "shared"}),)
+    users = (
+        backup_facts.BackupContainer("c0ffee", "blog-web-1", "running", volumes=(films,), exempt={films: "shared"}),
+    )
 
     def reason_to_skip(version):
         Path(runtime.App("blog").version_file).write_text(version.to_text())

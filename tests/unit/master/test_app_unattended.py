@@ -19,7 +19,7 @@ from simulated_apps import (
     version_of,
 )
 
-from omega.apps.data.model import COPY, Proposal
+from omega.apps.data.model import COPY, DataPlan
 from omega.apps.images import images, update_check
 from omega.apps.images.images import Resolution
 from omega.apps.images.registry_errors import NOT_FOUND, UNREACHABLE, RegistryProblem
@@ -180,7 +180,7 @@ def test_without_receivers_the_events_and_status_tell_until_the_owner_has_update
 
 def test_an_update_waits_while_its_checkpoint_would_lack_some_of_the_apps_own_data():
     home = Home()
-    home.proposals_for_update = lambda *_: Proposal(COPY, lacking={"/mnt/rows": "it is excluded"})
+    home.data_plans_for_update = lambda *_: DataPlan(COPY, unsaved={"/mnt/rows": "it is excluded"})
     home.nights(2)
     assert (home.activations, home.messages) == (0, [SKIPPED])
     assert "/mnt/rows" in str(home.notices)
@@ -191,7 +191,7 @@ def refuse(*_):
 
 
 QUESTIONS = {
-    "proposals_for_update": lambda *_: Proposal(problem="no space"),
+    "data_plans_for_update": lambda *_: DataPlan(problem="no space"),
     "images_pull": refuse,
     "release_activate": lambda *_: Activation("cannot save", is_active=False, has_run=False),
     "configs": {OLD: {"Volumes": {"/mnt/photos": {}}}, NEW: {"Volumes": {"/data": {}}}},

@@ -12,7 +12,7 @@ import yaml
 
 from omega.agent import rpc
 from omega.apps.migrate import originals, settings, survey
-from omega.apps.migrate.survey import Container, HostFile, Image, Mount, Original, PathFacts, Survey
+from omega.apps.migrate.survey import HostFile, Image, Mount, Original, OriginalContainer, PathFacts, Survey
 from omega.apps.model import exposure
 from omega.apps.records.record_store import AppRecord
 from omega.plans.importing import Transfer
@@ -54,7 +54,9 @@ def container(name="shop-web-1", config=(), host_config=(), **fields):
     """Return a container of the service web. tests/modules/migrate/test_import_comparison.py has real ones."""
     details = {"Config": {"Image": "web", **dict(config)}, "HostConfig": dict(host_config)}
     found = settings.flatten({**details, "Networks": {f"{name.partition('-')[0]}_default": {}}})
-    return Container(name, **{"state": "running", "service": "web", "image": "web", "settings": found, **fields})
+    return OriginalContainer(
+        name, **{"state": "running", "service": "web", "image": "web", "settings": found, **fields}
+    )
 
 
 def project_of(**services):
@@ -374,7 +376,9 @@ def test_a_copy_to_a_path_of_the_system_needs_a_permission_even_if_it_is_only_re
 
 @pytest.mark.parametrize(("handover", "is_refused"), [(None, True), (originals.Handover("finished", "pi1"), False)])
 def test_the_files_of_an_app_count_as_the_originals_only_if_an_import_has_brought_them(handover, is_refused):
-    films = Original("films", "/films", [], [], [Container("a", "exited", mounts=[Mount("/m", True, "/srv/media")])])
+    films = Original(
+        "films", "/films", [], [], [OriginalContainer("a", "exited", mounts=[Mount("/m", True, "/srv/media")])]
+    )
     record = SimpleNamespace(node="pi1", version=SimpleNamespace(paths=lambda: ["/srv/media"]))
     projects = [replace(films, handover=handover)]
     node = destination(

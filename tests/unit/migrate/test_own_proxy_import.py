@@ -57,7 +57,7 @@ def reported(name, image, port, labels=(), network="proxy", mounts=()):
     settings = {f"Config.Labels.{key}": [value] for key, value in dict(labels).items()}
     mounts = [survey.Mount(path, False, path) for path in mounts]
     fields = {"settings": settings, "networks": {network: []}, "ports": [f"{port}/tcp"], "mounts": mounts}
-    return survey.Container(name, "running", "main", image, exposed=[8000], **fields)
+    return survey.OriginalContainer(name, "running", "main", image, exposed=[8000], **fields)
 
 
 def candidate(name, image, port, labels=(), network="proxy", mounts=()):

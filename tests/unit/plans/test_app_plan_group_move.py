@@ -22,7 +22,7 @@ from simulated_apps import (
     version_of,
 )
 
-from omega.apps.data.model import Proposal
+from omega.apps.data.model import DataPlan
 from omega.apps.model import naming
 from omega.apps.model.state import AppState
 from omega.apps.model.trees import Tree
@@ -164,9 +164,9 @@ class GroupCluster(SimulatedCluster):
             node.set_aside([tree for tree in trees if tree.path not in claimed])
         return []
 
-    def proposals_for_departure(self, node, name, group):
+    def data_plans_for_departure(self, node, name, group):
         version = self.on[node.name].installed.get(name)
-        return Proposal(trees=[*map(Tree, version.data_roots())] if version else [])
+        return DataPlan(trees=[*map(Tree, version.data_roots())] if version else [])
 
     def copy(self, source, target, copy_pass):
         def effect():

@@ -21,7 +21,7 @@ from simulated_apps import (
 from test_app_plan_move import move
 from test_app_plans import assert_runs, deploy, deployed, restore, update, writers
 
-from omega.apps.data.model import COPY, FAILED, Checkpoint, Proposal
+from omega.apps.data.model import COPY, FAILED, Checkpoint, DataPlan
 from omega.apps.images.images import Resolution
 from omega.apps.model.ownership import LIBRARY, OWN
 from omega.apps.records import history, record_store
@@ -71,15 +71,15 @@ def refusal(command, cluster, *arguments, **options):
 
 def test_the_plan_names_each_path_that_keeps_its_current_data(cluster):
     update(cluster)
-    proposal = Proposal(COPY, left={"/srv/shared": "it is shared"}, lacking={"/srv/removed": "it was not saved"})
-    cluster.proposals_for_checkpoint = lambda *_: proposal
+    data_plan = DataPlan(COPY, untouched={"/srv/shared": "it is shared"}, unsaved={"/srv/removed": "it was not saved"})
+    cluster.data_plans_for_checkpoint = lambda *_: data_plan
     request = RollbackRequest(TIMEOUT, with_data=True)
     notes = "\n".join(plan_rollback(gather_rollback(cluster, APP, request), request).notes)
     assert notes.count("/srv/removed") == notes.count("/srv/shared") == 1
 
 
 def test_data_that_cannot_be_saved_needs_the_owners_word(cluster):
-    cluster.proposals_for_update = lambda *_: Proposal(problem="no space")
+    cluster.data_plans_for_update = lambda *_: DataPlan(problem="no space")
     assert refusal(update, cluster) == "no_checkpoint"
     update(cluster, UpdateOptions(TIMEOUT, with_backup=False))
     assert refusal(roll_back, cluster) == "no_checkpoint"
@@ -89,7 +89,7 @@ def test_data_that_cannot_be_saved_needs_the_owners_word(cluster):
 
 
 def test_a_checkpoint_that_lacks_some_of_the_apps_own_data_needs_the_owners_word(cluster):
-    cluster.proposals_for_update = lambda *_: Proposal(COPY, trees=TREES, lacking={"/mnt/rows": "it is excluded"})
+    cluster.data_plans_for_update = lambda *_: DataPlan(COPY, trees=TREES, unsaved={"/mnt/rows": "it is excluded"})
     assert refusal(update, cluster) == "partial_checkpoint"
     cluster.answer = True
     update(cluster)

@@ -40,8 +40,8 @@ from omega.plans.deploy import (
     guess_libraries,
     paths_without_use,
     plan_deploy,
+    with_data_plan,
     with_known_uses,
-    with_proposal,
     with_removed,
 )
 from omega.plans.facts import read_running_state, reconcile, resolve_images, with_declared_volumes
@@ -125,7 +125,7 @@ def test_a_deployment_saves_the_data_if_a_service_changes(change):
     services = {name: service | change for name, service in old.services.items()}
     record = record_of(replace(old, compose=old.compose | {"services": services}))
     facts = DeployFacts(cluster.site, cluster.placement, record, cluster.record, NodeReport())
-    plan_deploy(with_proposal(cluster, facts)).run(cluster)
+    plan_deploy(with_data_plan(cluster, facts)).run(cluster)
     assert bool(cluster.store_read_all(cluster.nodes["a"], APP)) == bool(change)
 
 

@@ -137,24 +137,24 @@ class Checkpoint:
 
 
 @dataclass(frozen=True)
-class Proposal:
+class DataPlan:
     """
     What a release would do with an app's data.
 
     :param kind: of the checkpoint; "" if there is nothing to save, or a `problem`
     :param trees: what it saves, and all that it may replace
-    :param left: {path that the app can write, but that is not its own: the reason}
-    :param lacking: {path or volume of the app's own data that `trees` lacks: the reason}
+    :param untouched: {path that the app can write, but that is not its own: the reason}
+    :param unsaved: {path or volume of the app's own data that `trees` lacks: the reason}
     :param libraries: those to which a backup adds the files that they lack
     """
 
     kind: Kind = ""
     problem: str = ""
     trees: list[Tree] = field(default_factory=list)
-    left: dict[str, str] = field(default_factory=dict)
-    lacking: dict[str, str] = field(default_factory=dict)
+    untouched: dict[str, str] = field(default_factory=dict)
+    unsaved: dict[str, str] = field(default_factory=dict)
     libraries: list[Tree] = field(default_factory=list)
 
     def notes(self) -> list[str]:
-        """Return a line for the owner about each of `left`."""
-        return [f"note: {path} stays as it is: {reason}" for path, reason in self.left.items()]
+        """Return a line for the owner about each of `untouched`."""
+        return [f"note: {path} stays as it is: {reason}" for path, reason in self.untouched.items()]

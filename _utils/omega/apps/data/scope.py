@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from urllib.parse import quote
 
 from omega.apps.data import file_servers
-from omega.apps.data.model import Proposal
+from omega.apps.data.model import DataPlan
 from omega.apps.model import mounts as app_mounts
 from omega.apps.model import naming, ownership
 from omega.apps.model.ownership import LIBRARY, OWN, Claim
@@ -31,14 +31,14 @@ class Scope:
     """
     What a version has on this node.
 
-    :param own: like `libraries` and `left`, from `omega.apps.model.ownership`
+    :param own: like `libraries` and `untouched`, from `omega.apps.model.ownership`
     :param data: the mounted paths in `own`
     :param inner_libraries: the disks and the file servers' shares below its mounts
     """
 
     own: list[Tree]
     libraries: list[Tree]
-    left: dict[str, str]
+    untouched: dict[str, str]
     data: list[str]
     inner_libraries: list[Tree]
 
@@ -53,10 +53,10 @@ def of(version: AppVersion) -> Scope:
     data = [claim.path for claim in mounted if claim.path != folder_of(app) and covered(claim.path, own)]
     read_only = [app_mounts.resolve_trusted(path, installed) for path in version.read_only_libraries()]
     libraries = ownership.library_trees(app, claims) + ownership.read_only_trees(read_only, claims)
-    left = ownership.paths_left(app, claims)
+    untouched = ownership.paths_left(app, claims)
     inner = {claim.path for claim in claims if claim.is_inner_library}
-    inner = inner.intersection(left) - {tree.path for tree in libraries}
-    return Scope(own, libraries, left, data, ownership.read_only_trees(inner, claims))
+    inner = inner.intersection(untouched) - {tree.path for tree in libraries}
+    return Scope(own, libraries, untouched, data, ownership.read_only_trees(inner, claims))
 
 
 def folder_of(app: str) -> str:
@@ -64,22 +64,22 @@ def folder_of(app: str) -> str:
     return os.path.realpath(naming.folder_of(app))
 
 
-def for_update(old: AppVersion, new: AppVersion) -> Proposal:
+def for_update(old: AppVersion, new: AppVersion) -> DataPlan:
     """Return what returns if `new` fails: the paths that are the own data of both versions."""
     before = of(old)
     after = of(new)
     both = common(before.own, after.own)
     opted_out = [path for path in _opted_out(new) if covered(path, both)]
-    lacking = dict.fromkeys(opted_out, NOT_BACKED_UP) | dict.fromkeys(_remote_volumes(new), "it is not on this node")
+    unsaved = dict.fromkeys(opted_out, NOT_BACKED_UP) | dict.fromkeys(_remote_volumes(new), "it is not on this node")
     trees = [tree.without(opted_out) for tree in both if tree.path not in opted_out and _can_be_saved(tree)]
     has_own_data = any(covered(path, trees) for path in (*before.data, *after.data))
-    if not has_own_data and not after.left:  # with only a library, `rollback --with-data` must work too
+    if not has_own_data and not after.untouched:  # with only a library, `rollback --with-data` must work too
         trees = []
-    left = {path: reason for path, reason in before.left.items() if covered(path, after.own)}
-    return Proposal(trees=trees, left=left | after.left, lacking=lacking)
+    untouched = {path: reason for path, reason in before.untouched.items() if covered(path, after.own)}
+    return DataPlan(trees=trees, untouched=untouched | after.untouched, unsaved=unsaved)
 
 
-def for_replacement(old: AppVersion, new: AppVersion, available: Sequence[Tree], fills_gaps: bool) -> Proposal:
+def for_replacement(old: AppVersion, new: AppVersion, available: Sequence[Tree], fills_gaps: bool) -> DataPlan:
     """
     Return what earlier data replaces: those of its paths that are the own data of both versions.
 
@@ -93,38 +93,38 @@ def for_replacement(old: AppVersion, new: AppVersion, available: Sequence[Tree],
         inner = [tree.path for tree in both]
         both += [tree.without(inner) for tree in gaps if not tree.has_files()]
     trees = common(both, available)
-    left = {path: reason for path, reason in after.left.items() if not covered(path, trees)}
-    lacking = {}
+    untouched = {path: reason for path, reason in after.untouched.items() if not covered(path, trees)}
+    unsaved = {}
     opted_out = _opted_out(new)
     for path in after.data:
         if not covered(path, both):
-            left[path] = "it is not the own data of the current version"
+            untouched[path] = "it is not the own data of the current version"
         elif path in opted_out and not covered(path, trees):
-            left[path] = NOT_BACKED_UP
+            untouched[path] = NOT_BACKED_UP
         elif not covered(path, trees):
-            lacking[path] = "the earlier data does not have it"
-    return Proposal(trees=trees, left=left, lacking=lacking)
+            unsaved[path] = "the earlier data does not have it"
+    return DataPlan(trees=trees, untouched=untouched, unsaved=unsaved)
 
 
-def with_additions(proposal: Proposal, new: AppVersion, available: Sequence[Tree]) -> Proposal:
+def with_additions(data_plan: DataPlan, new: AppVersion, available: Sequence[Tree]) -> DataPlan:
     """Return a result of `for_replacement` with the paths of `new` that it does not replace, such as its libraries."""
     after = of(new)
     reached = [*after.own, *after.libraries, *after.inner_libraries]
-    roots = {tree.path for tree in reached} | {path for tree in proposal.trees for path in tree.excluded_paths}
-    roots = {path for path in roots if not covered(path, proposal.trees)}
-    replaced = [tree.path for tree in proposal.trees]
+    roots = {tree.path for tree in reached} | {path for tree in data_plan.trees for path in tree.excluded_paths}
+    roots = {path for path in roots if not covered(path, data_plan.trees)}
+    replaced = [tree.path for tree in data_plan.trees]
     unreplaced = [Tree(path).without([*roots, *replaced]) for path in roots]
-    left = dict(proposal.left)
+    untouched = dict(data_plan.untouched)
     libraries = []
     for tree in common(common(unreplaced, reached), available):
         if runtime.absent_disk(tree.path, ""):
-            left[tree.path] = "its disk is not mounted"
+            untouched[tree.path] = "its disk is not mounted"
         elif os.path.exists(tree.path) and not os.access(tree.path, os.W_OK):
-            left[tree.path] = "this node cannot write there"
+            untouched[tree.path] = "this node cannot write there"
         else:
-            left.pop(tree.path, None)
+            untouched.pop(tree.path, None)
             libraries.append(tree)
-    return replace(proposal, left=left, libraries=libraries)
+    return replace(data_plan, untouched=untouched, libraries=libraries)
 
 
 def require_replaceable(old: AppVersion, new: AppVersion, trees: Sequence[Tree]) -> None:
@@ -135,7 +135,7 @@ def require_replaceable(old: AppVersion, new: AppVersion, trees: Sequence[Tree])
             raise Failure(f"{tree.path} has got another writer or disk since the plan", "run the same command again")
 
 
-def for_departure(version: AppVersion, group: Sequence[str] = ()) -> Proposal:
+def for_departure(version: AppVersion, group: Sequence[str] = ()) -> DataPlan:
     """
     Return what a move takes from this node, with caches and libraries, and what others would lose by that.
 
@@ -145,13 +145,13 @@ def for_departure(version: AppVersion, group: Sequence[str] = ()) -> Proposal:
     others = [claim for claim in foreign_claims(version.name) if claim.app not in group]
     claims += [*others, *_claims_of_the_node(version.name, claims)]
     roots = [os.path.realpath(root) for root in version.data_roots()]
-    left = {}
+    untouched = {}
     for claim in claims:
         owner = ownership.owner_of(claim.path, claims)
         if owner.app != version.name and any(within(claim.path, root) for root in roots):
-            left[claim.path] = owner.describe()
-    trees = [Tree(root).without([*left, *_on_each_disk(roots)]) for root in roots if root not in left]
-    return Proposal(trees=_split_at_mount_points(trees), left=left)
+            untouched[claim.path] = owner.describe()
+    trees = [Tree(root).without([*untouched, *_on_each_disk(roots)]) for root in roots if root not in untouched]
+    return DataPlan(trees=_split_at_mount_points(trees), untouched=untouched)
 
 
 def resolve(tree: Tree) -> Tree:

@@ -67,7 +67,7 @@ class Image:
 
 
 @dataclass(frozen=True)
-class Container:
+class OriginalContainer:
     """
     A container, as it was created.
 
@@ -122,7 +122,7 @@ class Original:
     folder: AbsolutePath
     files: list[AbsolutePath]
     env_files: list[AbsolutePath]
-    containers: list[Container]
+    containers: list[OriginalContainer]
     handover: Optional[Handover] = None
     idle_volumes: list[Name] = field(default_factory=list)
 
@@ -149,7 +149,7 @@ class Survey:
     """
 
     projects: list[Original]
-    loose: list[Container] = field(default_factory=list)
+    loose: list[OriginalContainer] = field(default_factory=list)
     architecture: Name = ""
     node_id: Name = ""
     networks: dict[str, str] = field(default_factory=dict)
@@ -299,7 +299,7 @@ def _on_host(path: str, inventory: _Inventory) -> str:
     return path
 
 
-def _container(details: dict[str, Any], inventory: _Inventory) -> Container:
+def _container(details: dict[str, Any], inventory: _Inventory) -> OriginalContainer:
     config = details["Config"]
     is_unhealthy = (details["State"].get("Health") or {}).get("Status") == UNHEALTHY and details["State"]["Running"]
     ports = []
@@ -307,7 +307,7 @@ def _container(details: dict[str, Any], inventory: _Inventory) -> Container:
         ports += [f"{item['HostPort']}/{port.partition('/')[2]}" for item in bindings or [] if item["HostPort"]]
     image = engine("GET", f"/images/{details['Image']}/json") or {}
     networks = sorted(details["NetworkSettings"]["Networks"] or ())
-    return Container(
+    return OriginalContainer(
         name=originals.name_of(details),
         state=UNHEALTHY if is_unhealthy else details["State"]["Status"],
         service=(config["Labels"] or {}).get(SERVICE_LABEL, ""),

@@ -203,9 +203,9 @@ class Readiness:
         if "Health" in container["State"]:
             return ""
         # Before the connections below, which a broker logs, and which would then look like its work.
-        lacking = [port for port in closed if port.service == name]
-        if lacking and not any(page.service == name for page in self._pages):
-            return _describe_closed(lacking[0])
+        missing = [port for port in closed if port.service == name]
+        if missing and not any(page.service == name for page in self._pages):
+            return _describe_closed(missing[0])
         return "" if self._has_settled(name, container, address, bool(routed)) else "starting"
 
     def _has_settled(self, name: str, container: dict[str, Any], address: str, is_routed: bool) -> bool:

@@ -140,13 +140,13 @@ def read_contents(
 def trees_of(app: str, data: Sequence[SavedData]) -> list[Tree]:
     """Return `calls.BackupContents.trees`."""
     items = {item.path: item for item in data if item.has(item.path)}
-    lacking = set()
+    missing = set()
     for item in items.values():
-        lacking.update(Tree(item.path, catalog.excluded_below(item.snapshot, item.source)).excluded_paths)
+        missing.update(Tree(item.path, catalog.excluded_below(item.snapshot, item.source)).excluded_paths)
     trees: list[Tree] = []
     for path in sorted(items, key=lambda path: (path != naming.folder_of(app), path)):
         if not any(tree.covers(path) for tree in trees):
-            trees.append(Tree(path).without(lacking - items.keys()))
+            trees.append(Tree(path).without(missing - items.keys()))
     return [Tree(tree.path.removeprefix(f"{definition.FOREIGN_VOLUMES}/"), tree.excluded) for tree in trees]
 
 

@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
 from omega.backup import dump
-from omega.backup.facts import Container
+from omega.backup.facts import BackupContainer
 from omega.backup.restore import fetch, standalone
 from omega.backup.restore.destinations import Destinations
 from omega.backup.settings import BackupDirs
@@ -35,7 +35,7 @@ ACCEPT_TIMEOUT = 60.0  # seconds to retry while a freshly started server refuses
 _OUTPUT_TAIL = 2000
 
 
-def running_container(users: Iterable[Container]) -> Container | None:
+def running_container(users: Iterable[BackupContainer]) -> BackupContainer | None:
     """Return the running container to load the dump into, or None.
 
     The container must have both commands as its own labels. A command from a manifest runs only in a temporary
@@ -45,7 +45,7 @@ def running_container(users: Iterable[Container]) -> Container | None:
     return next((container for container in labelled if container.status == "running"), None)
 
 
-def restore_command(manifest: dict[str, Any], container: Container | None) -> str:
+def restore_command(manifest: dict[str, Any], container: BackupContainer | None) -> str:
     """Return the restore command from the running container's label or, without a container, from the manifest.
 
     :raises RestoreError: not_restored: there is no restore command
@@ -83,7 +83,7 @@ def downloaded(
         files.discard_tree(scratch)
 
 
-def load_into_container(client: DockerClient, container: Container, path: str, kept: str) -> None:
+def load_into_container(client: DockerClient, container: BackupContainer, path: str, kept: str) -> None:
     """Dump the database of a running container to `kept`, then load the dump at `path` into it.
 
     :raises RestoreError: not_restored: the dump command or the restore command failed

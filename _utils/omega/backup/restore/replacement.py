@@ -23,7 +23,7 @@ from omega.apps.model.trees import Tree, is_directory
 from omega.apps.run import runtime
 from omega.apps.run.runtime import App
 from omega.backup import quiesce
-from omega.backup.facts import Container
+from omega.backup.facts import BackupContainer
 from omega.backup.groups import KEPT, STAGING
 from omega.backup.lock import run_lock
 from omega.backup.restore import dump, volume_users
@@ -133,7 +133,7 @@ def install(
     return next((item for item in store.read_all(NODE) if item.id == checkpoint.id), None)
 
 
-def load_dump(client: DockerClient, container: Container, path: str, data: str, report: RestoreReport) -> None:
+def load_dump(client: DockerClient, container: BackupContainer, path: str, data: str, report: RestoreReport) -> None:
     """Load the dump at `path` into a running database whose files are at `data`. A checkpoint gets its present dump."""
     data = resolve_parent(data)
     checkpoint = store.create(App(NODE), ASIDE, DUMP, [Tree(data)])

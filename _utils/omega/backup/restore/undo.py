@@ -10,7 +10,7 @@ from omega.apps.data import aside, store
 from omega.apps.data.model import DUMP, NODE, REPLACED, Checkpoint
 from omega.apps.model.trees import Tree
 from omega.apps.run.runtime import App
-from omega.backup.facts import Container, list_volumes, volume_path
+from omega.backup.facts import BackupContainer, list_volumes, volume_path
 from omega.backup.restore import dump, replacement, ssh_keys, volume_users
 from omega.backup.restore.common import RestoreReport
 from omega.backup.restore.destinations import refuse_app_data, resolve_parent
@@ -93,7 +93,9 @@ def _volumes_of(client: DockerClient, trees: list[Tree]) -> dict[str, str]:
     return volumes
 
 
-def _load_dump(client: DockerClient, checkpoint: Checkpoint, users: list[Container], report: RestoreReport) -> None:
+def _load_dump(
+    client: DockerClient, checkpoint: Checkpoint, users: list[BackupContainer], report: RestoreReport
+) -> None:
     """The dump stays kept, since nothing shows that the database has taken all of it."""
     container = dump.running_container(users)
     if not container:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from omega.apps.model.trees import Tree
 from omega.backup import history, state
-from omega.backup.facts import Container, Volume, bind_target_of, is_bind, volume_path
+from omega.backup.facts import BackupContainer, Volume, bind_target_of, is_bind, volume_path
 from omega.backup.restore import dump as dump_restore
 from omega.backup.restore import fetch, replacement, ssh_keys, volume_users
 from omega.backup.restore.common import RestoreOptions, RestoreReport, progress_callback
@@ -157,7 +157,7 @@ def _check_destination(saved: Volume, existing: Volume | None, destinations: Des
 
 
 def _plan_report(
-    repository: Repository, backup: VolumeBackup, name: str, users: list[Container], options: RestoreOptions
+    repository: Repository, backup: VolumeBackup, name: str, users: list[BackupContainer], options: RestoreOptions
 ) -> RestoreReport:
     snapshot = backup.snapshot
     when = catalog.format_time(catalog.time_of(backup.snapshot))
@@ -252,7 +252,7 @@ def _restore_dump(
     client: DockerClient,
     backup: VolumeBackup,
     name: str,
-    users: list[Container],
+    users: list[BackupContainer],
     report: RestoreReport,
     dirs: BackupDirs,
 ) -> None:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from omega.apps.model import naming
 from omega.backup import container_config
-from omega.backup.facts import Container, is_bind, mount_name
+from omega.backup.facts import BackupContainer, is_bind, mount_name
 from omega.board.docker.engine import api_errors
 from omega.repository.errors import RestoreError
 from omega.system import dockerd, rfc3339
@@ -26,18 +26,18 @@ REPLACE_TIMEOUT = 30.0  # seconds for swarm to replace a task; the default resta
 TASK_LABEL = "com.docker.swarm.task.id"
 
 
-def containers_using(client: DockerClient, name: str) -> list[Container]:
+def containers_using(client: DockerClient, name: str) -> list[BackupContainer]:
     """Return the running, paused or restarting containers that use a volume."""
     with api_errors(f"cannot list the containers of volume {name}"):
         containers = client.api.containers(all=True)
     return [
-        Container(info["Id"], info["Names"][0].lstrip("/"), info["State"], labels=info.get("Labels") or {})
+        BackupContainer(info["Id"], info["Names"][0].lstrip("/"), info["State"], labels=info.get("Labels") or {})
         for info in containers
         if info["State"] in ACTIVE_STATES and _uses(info, name)
     ]
 
 
-def of_all(client: DockerClient, names: Iterable[str]) -> list[Container]:
+def of_all(client: DockerClient, names: Iterable[str]) -> list[BackupContainer]:
     """Return the `containers_using` any of these volumes, each once."""
     return list({item.id: item for name in names for item in containers_using(client, name)}.values())
 
@@ -79,7 +79,7 @@ def restart(client: DockerClient, name: str, data: str) -> None:
         raise RestoreError("not_restored", f"the old data is still mounted in {outdated}", hint, f"volume {name}")
 
 
-def _restart_container(client: DockerClient, item: Container, name: str) -> None:
+def _restart_container(client: DockerClient, item: BackupContainer, name: str) -> None:
     """Restart a container, honoring its stop timeout. A container that the user had paused is paused again."""
     if TASK_LABEL in item.labels:
         # With `restart_policy: on-failure`, swarm does not replace a task that exits with 0, and a worker cannot update
@@ -98,10 +98,10 @@ def _restart_container(client: DockerClient, item: Container, name: str) -> None
         client.api.pause(item.id)
 
 
-def stopped_services(client: DockerClient, names: Collection[str], before: list[Container]) -> list[str]:
+def stopped_services(client: DockerClient, names: Collection[str], before: list[BackupContainer]) -> list[str]:
     """Wait for the services that used these volumes to regain their tasks on this node. Return those that do not."""
 
-    def tasks(items: Iterable[Container]) -> Counter[str]:
+    def tasks(items: Iterable[BackupContainer]) -> Counter[str]:
         label = dockerd.SERVICE_NAME
         return Counter({item.id: item.labels[label] for item in items if label in item.labels}.values())
 
@@ -111,7 +111,7 @@ def stopped_services(client: DockerClient, names: Collection[str], before: list[
     return list(until_clear(missing, REPLACE_TIMEOUT, ()))
 
 
-def _sees_new_data(client: DockerClient, item: Container, name: str, data: str, swapped_at: float) -> bool:
+def _sees_new_data(client: DockerClient, item: BackupContainer, name: str, data: str, swapped_at: float) -> bool:
     """Return whether a container has started since the Unix time `swapped_at` and sees `data`, or does not run."""
     import docker
 

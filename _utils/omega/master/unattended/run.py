@@ -186,7 +186,7 @@ class UnattendedRun:
         except Failure as error:
             if error.kind == operations.NOT_CHANGED:
                 return self._skip(facts, error)
-            cause = "; ".join([error.message, *getattr(error, "__notes__", ()), *facts.proposal.notes()])
+            cause = "; ".join([error.message, *getattr(error, "__notes__", ()), *facts.data_plan.notes()])
             if error.kind in operations.VERSION_FAILED:
                 self._record_failure(update, cause)
             else:  # the node goes on alone

@@ -17,7 +17,7 @@ from omega.system import routes, small_files
 from rpiomega.apps.project import compose, ingress, names
 from rpiomega.apps.project.compose import Project
 from rpiomega.apps.proxy import caddy, handover, recognition, traefik
-from rpiomega.apps.proxy.container import Container, configs_of
+from rpiomega.apps.proxy.container import ProjectService, configs_of
 from rpiomega.apps.proxy.handover import Handover, Household
 from rpiomega.apps.proxy.known import TRAEFIK
 from rpiomega.apps.proxy.recognition import Proxy
@@ -176,7 +176,7 @@ def _traefik_networks(records: Iterable[DeploymentRecord]) -> set[str]:
     return networks
 
 
-def _containers(project: Project) -> list[Container]:
+def _containers(project: Project) -> list[ProjectService]:
     """Return a project's services. Only files in its folder are read: it has no permission for others yet."""
     read = functools.partial(small_files.read, folder=os.path.realpath(project.folder))
     containers = []
@@ -186,7 +186,7 @@ def _containers(project: Project) -> list[Container]:
             path = project.local_path(mount["source"]) if mount["type"] == "bind" else None
             mounts[mount["target"]] = str(path or "")
         mounts |= {target: entry["file"] for target, entry in configs_of(project, name) if "file" in entry}
-        containers.append(Container(project, name, mounts, read))
+        containers.append(ProjectService(project, name, mounts, read))
     return containers
 
 

@@ -20,7 +20,7 @@ from omega.apps.records.record_store import AppRecord, AppRoutes, StackRecord
 from omega.plans import read_only
 from omega.plans.attempt import data_path_questions
 from omega.plans.base import Plan
-from omega.plans.deploy import DeployFacts, ask_uses, plan_deploy, with_proposal, with_removed
+from omega.plans.deploy import DeployFacts, ask_uses, plan_deploy, with_data_plan, with_removed
 from omega.plans.facts import manager_logins, read_images, read_stack_images, with_declared_volumes
 from omega.plans.stack import deploy_stack
 from omega.system.errors import Refused
@@ -242,7 +242,7 @@ def gather_plan_facts(cluster: SshCluster, built: Built, started: float | None =
         retry=spec.request.retry,
         with_backup=not spec.request.no_backup,
     )
-    return with_removed(cluster, with_proposal(cluster, facts))
+    return with_removed(cluster, with_data_plan(cluster, facts))
 
 
 def _read_taken_names(session: Session, app: str) -> set[str]:

@@ -15,7 +15,7 @@ from dataclasses import replace
 
 from omega.system.input_limits import MAX_DEPTH
 from rpiomega.apps.proxy.configuration import MAX_WORDS, Configuration, check_depth
-from rpiomega.apps.proxy.container import Container, Unreadable
+from rpiomega.apps.proxy.container import ProjectService, Unreadable
 from rpiomega.apps.proxy.route import (
     FORWARDING_HEADER,
     Directive,
@@ -52,7 +52,7 @@ _GLOBAL_OPTION = re.compile(
 _ADDRESS = re.compile(r"(https?://)?(?P<host>[^:/]*)(:(?P<port>\d{1,5}))?(?P<path>.*)", re.DOTALL)
 
 
-def read(configuration: Configuration, containers: Iterable[Container]) -> Iterator[Route]:
+def read(configuration: Configuration, containers: Iterable[ProjectService]) -> Iterator[Route]:
     """Yield the routes in a proxy's mounted Caddyfile and command, and in these containers' labels.
 
     :raises Unreadable: also for a configuration in JSON
@@ -81,13 +81,13 @@ def read(configuration: Configuration, containers: Iterable[Container]) -> Itera
             yield from (_at(container, route) for route in _of_site(site))
 
 
-def of_labels(container: Container) -> list[Route]:
+def of_labels(container: ProjectService) -> list[Route]:
     """Return the routes in a container's labels, without knowing its proxy."""
     sites = [site for site in _label_tree(container.labels) if site.name != "import"]
     return [_at(container, route) for site in sites for route in _of_site(site)]
 
 
-def _at(container: Container, route: Route) -> Route:
+def _at(container: ProjectService, route: Route) -> Route:
     if not route.upstream or route.doubt or route.upstream.host not in (_OWN_CONTAINER, ""):
         return route
     return replace(route, upstream=replace(route.upstream, host=container.name, project=container.project.name))

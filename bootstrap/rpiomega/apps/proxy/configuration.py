@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from omega.system.input_limits import MAX_DEPTH
-from rpiomega.apps.proxy.container import Container, Unreadable
+from rpiomega.apps.proxy.container import ProjectService, Unreadable
 
 MAX_WORDS = 500_000  # each counts wherever it is included, imported or inherited
 MAX_PATTERNS = 1000  # the different paths and patterns that are read
@@ -16,14 +16,14 @@ class Configuration:
     :ivar variables: the names of the container's variables that the files use
     """
 
-    def __init__(self, proxy: Container) -> None:
+    def __init__(self, proxy: ProjectService) -> None:
         self.proxy = proxy
         self.variables: set[str] = set()
         self._texts: dict[str, dict[str, str]] = {}
         self._words = 0
 
     def read(self, pattern: str) -> dict[str, str]:
-        """Return `Container.read` of a glob pattern."""
+        """Return `ProjectService.read` of a glob pattern."""
         if pattern not in self._texts:
             if len(self._texts) >= MAX_PATTERNS:
                 raise Unreadable(f"it includes more than the limit of {MAX_PATTERNS} files")

@@ -35,7 +35,7 @@ def configs_of(project: Project, name: str) -> Iterator[tuple[str, dict[str, Any
 
 
 @dataclass(frozen=True, eq=False)
-class Container:
+class ProjectService:
     """The service `name` of a project.
 
     :param mounts: {path in the container: its source for `reader`, or "" if that is out of reach}

@@ -12,7 +12,7 @@ from typing import Any
 from omega.system import routes
 from rpiomega.apps.project import ingress
 from rpiomega.apps.proxy import traefik
-from rpiomega.apps.proxy.container import Container
+from rpiomega.apps.proxy.container import ProjectService
 from rpiomega.apps.proxy.known import TRAEFIK
 from rpiomega.apps.proxy.recognition import Proxy
 from rpiomega.apps.proxy.route import Route, Upstream
@@ -32,7 +32,7 @@ class Household:
     :param proxies: all that may stand in front of the containers
     """
 
-    containers: Sequence[Container]
+    containers: Sequence[ProjectService]
     addresses: Collection[str] = ()
     taken: Mapping[str, str] = field(default_factory=dict)
     domain: str = ""
@@ -51,8 +51,8 @@ class Outcome:
     @property
     def cells(self) -> tuple[str, str, str]:
         """Its host name, its target and its fate."""
-        fate = self.url or "not taken"
-        return ", ".join(self.route.hosts) or "*", self.target, f"{fate}: {self.remark}" if self.remark else fate
+        outcome = self.url or "not taken"
+        return ", ".join(self.route.hosts) or "*", self.target, f"{outcome}: {self.remark}" if self.remark else outcome
 
 
 @dataclass
@@ -64,15 +64,15 @@ class Handover:
     :param unnamed: {container that gets no name: why}
     """
 
-    settings: dict[Container, dict[str, Any]] = field(default_factory=dict, repr=False)
+    settings: dict[ProjectService, dict[str, Any]] = field(default_factory=dict, repr=False)
     outcomes: list[Outcome] = field(default_factory=list)
-    unnamed: dict[Container, str] = field(default_factory=dict)
+    unnamed: dict[ProjectService, str] = field(default_factory=dict)
 
-    def set(self, container: Container, key: str, value: Any) -> None:
+    def set(self, container: ProjectService, key: str, value: Any) -> None:
         """Give a key to a container's service."""
         self.settings.setdefault(container, {})[key] = value
 
-    def withhold_name(self, container: Container, reason: str) -> None:
+    def withhold_name(self, container: ProjectService, reason: str) -> None:
         """Keep a service from getting a name. One that its file already has is the owner's decision."""
         if routes.EXTENSION not in container.service and not container.unread:
             self.set(container, routes.EXTENSION, routes.NONE)
@@ -119,7 +119,7 @@ def take_over(proxy: Proxy, household: Household) -> Handover:
     return handover
 
 
-def targets(proxy: Proxy, household: Household) -> dict[Route, tuple[Container, int]]:
+def targets(proxy: Proxy, household: Household) -> dict[Route, tuple[ProjectService, int]]:
     """Return {a route that the ingress may take: its container and port}."""
     found = {}
     for route in proxy.routes:
@@ -129,7 +129,7 @@ def targets(proxy: Proxy, household: Household) -> dict[Route, tuple[Container, 
     return found
 
 
-def _protect(handover: Handover, proxy: Proxy, household: Household, served: Collection[Container] = ()) -> None:
+def _protect(handover: Handover, proxy: Proxy, household: Household, served: Collection[ProjectService] = ()) -> None:
     """Keep the ingress from offering a way around a proxy that stays, to any container but those `served`."""
     for route in proxy.routes:
         if not route.is_protected:
@@ -143,7 +143,7 @@ def _protect(handover: Handover, proxy: Proxy, household: Household, served: Col
             handover.set(container, ingress.LABELS_KEY, False)
 
 
-def _served_by_labels(proxy: Proxy, household: Household) -> set[Container]:
+def _served_by_labels(proxy: Proxy, household: Household) -> set[ProjectService]:
     """Return the containers all of whose labels work in the ingress."""
     native = set()
     foreign = set()
@@ -199,7 +199,7 @@ def _problem(route: Route, proxy: Proxy, household: Household, named: dict[str, 
     return "" if is_alias else f"the name {name}.local belongs to the route of {first.hosts[0]}"
 
 
-def _describe_target(route: Route, container: Container | None, port: int) -> str:
+def _describe_target(route: Route, container: ProjectService | None, port: int) -> str:
     if not route.upstream:
         return "-"
     name = str(container or route.upstream.host or "?")
@@ -207,7 +207,7 @@ def _describe_target(route: Route, container: Container | None, port: int) -> st
     return f"{name}:{port}" if port else name
 
 
-def _target(route: Route, proxy: Proxy, household: Household) -> tuple[Container | None, int]:
+def _target(route: Route, proxy: Proxy, household: Household) -> tuple[ProjectService | None, int]:
     """Return the container and its port to which a route certainly leads; else (None, 0)."""
     upstream = route.upstream
     if not upstream:
@@ -222,7 +222,7 @@ def _target(route: Route, proxy: Proxy, household: Household) -> tuple[Container
     return matches[0]
 
 
-def _named_by(route: Route, proxy: Proxy, household: Household) -> list[Container]:
+def _named_by(route: Route, proxy: Proxy, household: Household) -> list[ProjectService]:
     """Return the containers that have the name in a route's upstream."""
     upstream = route.upstream
     if not upstream:
@@ -233,7 +233,7 @@ def _named_by(route: Route, proxy: Proxy, household: Household) -> list[Containe
     return [item for item in neighbours if upstream.host.lower() in map(str.lower, item.dns_names)]
 
 
-def _exposed_by(route: Route, proxy: Proxy, household: Household) -> list[Container]:
+def _exposed_by(route: Route, proxy: Proxy, household: Household) -> list[ProjectService]:
     """Return all containers whose names might serve what a route serves."""
     upstream = route.upstream
     others = [item for item in household.containers if item is not proxy.container]
@@ -246,7 +246,7 @@ def _exposed_by(route: Route, proxy: Proxy, household: Household) -> list[Contai
     return [item for item in others if item.network_namespace in namespaces]
 
 
-def _is_served_nearby(container: Container, server: Container) -> bool:
+def _is_served_nearby(container: ProjectService, server: ProjectService) -> bool:
     """Return whether a web server reaches a container that may get a name unasked, which needs a port."""
     is_reached = (
         container.network_namespace == server.network_namespace or container.networks.keys() & server.networks.keys()
@@ -254,7 +254,9 @@ def _is_served_nearby(container: Container, server: Container) -> bool:
     return bool(is_reached and container.service.get("ports"))
 
 
-def _guess_targets(upstream: Upstream, containers: Sequence[Container], addresses: Collection[str]) -> list[Container]:
+def _guess_targets(
+    upstream: Upstream, containers: Sequence[ProjectService], addresses: Collection[str]
+) -> list[ProjectService]:
     """Return the containers to which an upstream may lead, although none of them has its name."""
     host = upstream.host
     is_address = "." in host or host in (*_LOOPBACK, *addresses)

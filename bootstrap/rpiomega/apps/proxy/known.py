@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterator
 
-from rpiomega.apps.proxy.container import Container
+from rpiomega.apps.proxy.container import ProjectService
 
 TRAEFIK, CADDY_DOCKER_PROXY, CADDY, NGINX = "Traefik", "caddy-docker-proxy", "Caddy", "nginx"
 PROXY_MANAGER, SWAG = "Nginx Proxy Manager", "SWAG"
@@ -48,7 +48,7 @@ _PROGRAM_PATHS = re.compile(
 )
 
 
-def unknown_parts(proxy: Container, program: str, used_variables: Collection[str]) -> Iterator[str]:
+def unknown_parts(proxy: ProjectService, program: str, used_variables: Collection[str]) -> Iterator[str]:
     """Yield a phrase for each part of a proxy's container that is not understood. None has a value of the owner's."""
     service = proxy.service
     image = str(service.get("image", ""))

@@ -5,13 +5,13 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterator, Sequence
 
-from rpiomega.apps.proxy.container import Container, Unreadable
+from rpiomega.apps.proxy.container import ProjectService, Unreadable
 
 _CONFIGURATION_FILES = ("*.conf", "*.cfg", "*.env", "*.ini", "*.json", "*.php", "*.toml", "*.xml", "*.y*ml")
 _HOST_KEY = r"""(host|server|broker|addr|url|uri|endpoint|connection)\w*["']?\s*(=>|[:=>,\s])\s*["']?"""
 
 
-def remaining_uses(network: str, containers: Sequence[Container]) -> dict[str, str]:
+def remaining_uses(network: str, containers: Sequence[ProjectService]) -> dict[str, str]:
     """Return {project: why it needs to stay on a network}, for these containers, of which none is the proxy."""
     members = [container for container in containers if network in container.networks]
     uses = {}
@@ -27,7 +27,7 @@ def remaining_uses(network: str, containers: Sequence[Container]) -> dict[str, s
     return uses
 
 
-def _mentioned(client: Container, names: Collection[str]) -> Iterator[str]:
+def _mentioned(client: ProjectService, names: Collection[str]) -> Iterator[str]:
     """Yield the names that a container's variables, command or configuration files use as a host."""
     if not names:
         return
@@ -41,7 +41,7 @@ def _mentioned(client: Container, names: Collection[str]) -> Iterator[str]:
             yield name
 
 
-def _files(container: Container) -> Iterator[str]:
+def _files(container: ProjectService) -> Iterator[str]:
     """Yield the mounted files, and the configuration files at the top of each mounted directory."""
     yield from container.copied.values()
     for target in container.mounts:

@@ -9,7 +9,7 @@ import string
 from collections.abc import Iterator, Sequence
 
 from rpiomega.apps.proxy.configuration import Configuration, check_depth
-from rpiomega.apps.proxy.container import Container, Unreadable
+from rpiomega.apps.proxy.container import ProjectService, Unreadable
 from rpiomega.apps.proxy.route import (
     FORWARDING_HEADER,
     Directive,
@@ -199,7 +199,7 @@ def _locations(
         yield from _locations(configuration, location.block, inherited)
 
 
-def _guard(proxy: Container, server: list[Directive]) -> str:
+def _guard(proxy: ProjectService, server: list[Directive]) -> str:
     """Return what may keep clients out of any part of a server, besides basic authentication."""
     for directive in descendants(server):
         if directive.name == "listen":

@@ -8,7 +8,7 @@ from typing import Any
 
 from omega.system import routes
 from rpiomega.apps.proxy import handover, networks
-from rpiomega.apps.proxy.container import Container
+from rpiomega.apps.proxy.container import ProjectService
 from rpiomega.apps.proxy.handover import Handover, Household
 from rpiomega.apps.proxy.recognition import Proxy
 
@@ -35,11 +35,11 @@ class Overrides:
             self.service(container).update(settings)
         self.notes += self.plan.warnings()
 
-    def service(self, container: Container) -> dict[str, Any]:
+    def service(self, container: ProjectService) -> dict[str, Any]:
         """Return the override of a service, to add to."""
         return self.entry(container, "services", container.name)
 
-    def entry(self, container: Container, section: str, key: str) -> dict[str, Any]:
+    def entry(self, container: ProjectService, section: str, key: str) -> dict[str, Any]:
         """Return an entry in the override of a container's project, to add to."""
         sections = self.files.setdefault(container.project.name, {})
         entry: dict[str, Any] = sections.setdefault(section, {}).setdefault(key, {})
@@ -83,7 +83,7 @@ def replacing(proxy: Proxy, household: Household) -> Overrides:
     return result
 
 
-def _untie(result: Overrides, network: str, containers: Sequence[Container]) -> Iterator[str]:
+def _untie(result: Overrides, network: str, containers: Sequence[ProjectService]) -> Iterator[str]:
     """Give a private network to each project that has joined a network only for the proxy. Yield the notes."""
     uses = networks.remaining_uses(network, containers)
     untied = set()

@@ -9,7 +9,7 @@ from typing import Any
 
 from rpiomega.apps.proxy import caddy, known, nginx, traefik
 from rpiomega.apps.proxy.configuration import MAX_ROUTES, Configuration
-from rpiomega.apps.proxy.container import Container, Unreadable
+from rpiomega.apps.proxy.container import ProjectService, Unreadable
 from rpiomega.apps.proxy.known import CADDY, CADDY_DOCKER_PROXY, NGINX, PROXY_MANAGER, SWAG, TRAEFIK
 from rpiomega.apps.proxy.route import Route, combined, not_understood, unknown_routes
 
@@ -34,7 +34,7 @@ class Proxy:
     :param unreadable: why none of its configuration could be read, or ""
     """
 
-    container: Container
+    container: ProjectService
     program: str
     routes: list[Route]
     serves_host: bool = True
@@ -50,7 +50,7 @@ class Proxy:
         return self.serves_host and bool(container.web_ports) and self.program != UNKNOWN and not container.unread
 
 
-def find(containers: Sequence[Container]) -> list[Proxy]:
+def find(containers: Sequence[ProjectService]) -> list[Proxy]:
     """Return the known proxies and web servers of one machine on any port, and whatever else has port 80 or 443."""
     proxies = []
     for container in containers:
@@ -67,7 +67,7 @@ def find(containers: Sequence[Container]) -> list[Proxy]:
     return proxies
 
 
-def _read(container: Container, program: str, containers: Sequence[Container]) -> Proxy:
+def _read(container: ProjectService, program: str, containers: Sequence[ProjectService]) -> Proxy:
     configuration = Configuration(container)
     unreadable = ""
     try:
@@ -85,7 +85,7 @@ def _read(container: Container, program: str, containers: Sequence[Container]) -
     return Proxy(container, program, [route.doubted(doubt) for route in routes], serves_host, unreadable)
 
 
-def _read_routes(program: str, configuration: Configuration, containers: Sequence[Container]) -> Iterable[Route]:
+def _read_routes(program: str, configuration: Configuration, containers: Sequence[ProjectService]) -> Iterable[Route]:
     if program == TRAEFIK:
         return traefik.read(configuration, containers)
     if program in (CADDY, CADDY_DOCKER_PROXY):  # a custom build of Caddy may read labels too
@@ -115,7 +115,7 @@ def program_of(service: dict[str, Any]) -> str:
     return {"caddy": CADDY, "nginx": NGINX}.get(image, "")
 
 
-def _serves_others(container: Container, program: str, routes: list[Route]) -> bool:
+def _serves_others(container: ProjectService, program: str, routes: list[Route]) -> bool:
     """Return whether a web server is more than the front of its own app."""
     project = container.project
     if any(project.model["networks"][key].get("external") for key in container.networks.values()):
@@ -123,6 +123,6 @@ def _serves_others(container: Container, program: str, routes: list[Route]) -> b
     upstreams = {route.upstream.host for route in routes if route.upstream and route.names}
     if program == CADDY:  # it wants a certificate for each name, so it does not work behind the ingress
         return bool(upstreams)
-    own = {name for service in project.services for name in Container(project, service).dns_names}
+    own = {name for service in project.services for name in ProjectService(project, service).dns_names}
     names = {route.names[0] for route in routes if route.upstream and route.names}
     return bool(upstreams - own) or (len(upstreams) > 1 and len(names) > 1)

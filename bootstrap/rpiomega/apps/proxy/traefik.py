@@ -18,7 +18,7 @@ import yaml
 from omega.system import limited_yaml, routes
 from omega.system.input_limits import MAX_DEPTH
 from rpiomega.apps.proxy.configuration import Configuration, check_depth
-from rpiomega.apps.proxy.container import Container, Unreadable
+from rpiomega.apps.proxy.container import ProjectService, Unreadable
 from rpiomega.apps.proxy.route import (
     FORWARDING_HEADER,
     Route,
@@ -74,7 +74,7 @@ class Installation:
     files: Options = field(default_factory=dict, repr=False)
     labels: Options = field(default_factory=dict, repr=False)
     proxy: Configuration | None = None
-    containers: Sequence[Container] = ()
+    containers: Sequence[ProjectService] = ()
 
     @functools.cached_property
     def entry_points(self) -> dict[str, Options]:
@@ -143,7 +143,7 @@ class Installation:
         return found
 
 
-def read(configuration: Configuration, containers: Iterable[Container]) -> Iterator[Route]:
+def read(configuration: Configuration, containers: Iterable[ProjectService]) -> Iterator[Route]:
     """Yield the routes of a Traefik that sees these containers. Raise Unreadable."""
     proxy = configuration.proxy
     static = _static_options(configuration)
@@ -176,7 +176,7 @@ def options_of(all_labels: Iterable[Mapping[str, str]]) -> Options:
     return options
 
 
-def of_labels(container: Container, installation: Installation) -> Iterator[Route]:
+def of_labels(container: ProjectService, installation: Installation) -> Iterator[Route]:
     """Yield the routes in a container's labels."""
     options = options_of([container.labels])
     services = _sections(options, "http.services")
@@ -200,7 +200,7 @@ def of_labels(container: Container, installation: Installation) -> Iterator[Rout
             yield Route((), upstream, obstacle=f"it forwards {protocol.upper()}")
 
 
-def missing_in(installation: Installation, container: Container) -> str:
+def missing_in(installation: Installation, container: ProjectService) -> str:
     """Return what the ingress lacks for a container's labels, as a phrase, or "". `installation`: what it defines."""
     for router in _sections(options_of([container.labels]), "http.routers").values():
         for reference, options in installation.middlewares(router.get("middlewares", ""), "docker"):
@@ -214,7 +214,7 @@ def missing_in(installation: Installation, container: Container) -> str:
     return ""
 
 
-def _is_native(container: Container, old: Installation, project: Installation) -> bool:
+def _is_native(container: ProjectService, old: Installation, project: Installation) -> bool:
     """Return whether a container's labels do the same in the ingress, which has only its `project`'s definitions."""
     options = options_of([container.labels])
     routers = _sections(options, "http.routers").values()
@@ -231,7 +231,7 @@ def _is_native(container: Container, old: Installation, project: Installation) -
     return True
 
 
-def _labelled_upstream(container: Container, service: Options) -> Upstream:
+def _labelled_upstream(container: ProjectService, service: Options) -> Upstream:
     port = service.get("loadbalancer.server.port", str(min(container.exposed, default=0)))
     scheme = service.get("loadbalancer.server.scheme", "http")
     is_known = port.isdigit() and scheme in ("http", "https") and "loadbalancer.server.url" not in service
