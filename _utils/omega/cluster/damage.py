@@ -15,7 +15,7 @@ _SWARM = re.compile(
     r"|(^|swarm component could not be started.*)(invalid database|invalid character|unexpected end of JSON)"
 )
 # The stores that keep dockerd from starting, as patterns in its data root -> the words that name one in an error, or
-# in the stack of a panic. Docker creates each anew, and none has an app's data.
+# in the stack of a panic. Docker recreates each, and none has an app's data.
 _DOCKER_STORES = {
     "swarm": "swarmkit|cluster component",
     "network/files": "libnetwork|network controller",

@@ -15,13 +15,7 @@ from omega.apps.data import backup_guard
 from omega.apps.model import groups, naming, validation
 from omega.apps.model import mounts as app_mounts
 from omega.apps.model.version import AppVersion
-from omega.apps.run import (
-    docker_api,
-    journal,
-    local_names,
-    requirements,
-    running_file,
-)
+from omega.apps.run import docker_api, journal, local_names, requirements, running_file
 from omega.apps.run.docker_api import AppError
 from omega.system import files, service_data
 from omega.system.errors import Failure
@@ -72,7 +66,7 @@ def violations(app: App, version: AppVersion) -> Iterator[Failure]:
 
     yield from backup_guard.problems(version, backup_guard.served_folder(), bound)
 
-    by_app = {other.name: app_mounts.of_compose(other.compose) for other in app.neighbours()}
+    by_app = {other.name: app_mounts.of_compose(other.compose) for other in app.versions_on_node()}
     installed = by_app.pop(app.name, [])
     others = [mount for of_app in by_app.values() for mount in of_app]
     for cause in app_mounts.link_problems(own + bound, others, installed, requirements.hanging_shares()):
@@ -130,7 +124,7 @@ def _missing_network(app: App, version: AppVersion) -> Failure | None:
         name = network["name"]
         if not network.get("external") or docker_api.engine("GET", f"/networks/{quote(name)}"):
             continue
-        for other in app.neighbours():
+        for other in app.versions_on_node():
             if other.name != version.name and name in groups.defined(other, "networks"):
                 return Failure(f"waits for the network {name} of {other.name}", f"rpiomega start {other.name}")
         for service in version.services.values():

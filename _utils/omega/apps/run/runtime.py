@@ -150,7 +150,7 @@ class App:
         except Failure:
             return None
 
-    def neighbours(self) -> list[AppVersion]:
+    def versions_on_node(self) -> list[AppVersion]:
         """Return the readable versions on this node, with this app's."""
         return versions(skip_unreadable=True)
 
