@@ -7,6 +7,9 @@ import os
 import signal
 import sys
 
+# These modules of the standard library have `lazy import` statements, which a filter also decides about.
+_LAZY_BY_DESIGN = {"concurrent.futures", "difflib", "pathlib", "tokenize", "traceback"}
+
 
 def import_lazily() -> None:
     """From now on, rpiomega's own modules import a name when they first use it (PEP 810).
@@ -21,6 +24,8 @@ def import_lazily() -> None:
 def _is_lazy(importer: str | None, _imported: str, _names: object) -> bool:
     if importer == "rpiomega.site":  # the first import of its module `load` would replace its lazy function `load`
         return False
+    if importer in _LAZY_BY_DESIGN:
+        return True
     package = (importer or "").partition(".")[0]
     return package in ("omega", "rpiomega")  # a library may rely on the side effect of an import
 

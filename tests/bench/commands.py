@@ -16,14 +16,15 @@ from tests.bench import compose
 from tests.bench.meter import Meter
 
 RUNS = 5
-# Without a health check, `deploy` would watch the service for ten seconds.
+# Without a health check, `deploy` would watch the service for ten seconds. Without `start_interval`, Docker would wait
+# five for the first check.
 PROJECT = """\
 services:
   web:
     image: python:3-slim
     command: python -m http.server 8000
     init: true
-    healthcheck: {{test: "wget -q --spider http://127.0.0.1:8000", interval: 1s, start_period: 30s}}
+    healthcheck: {{test: "wget -q --spider http://127.0.0.1:8000", start_period: 30s, start_interval: 200ms}}
     environment: {{VERSION: "{version}"}}
 """
 UNCHANGED, CHANGED = "`deploy`, no change", "`deploy`, one variable"

@@ -2,11 +2,12 @@
 
 ``python3 node.pyz FOLDER`` first unpacks the zipapp to FOLDER, where Python keeps the bytecode. Later jobs run
 ``python3 FOLDER``, and skip the upload and the compilation, which take seconds on a board. FOLDER is below /run: only
-root can write there, and the card is not touched.
+root can write there, and the card is not touched. A second argument names the SSH connection of an everyday command
+(`omega.agent.handover`); the first may then be empty.
 """
 
 import contextlib
-import json
+import gc
 import os
 import sys
 
@@ -47,24 +48,36 @@ def install(archive: str, target: str) -> None:
 
 
 if sys.version_info < (3, 9):  # noqa: UP036
+    import json
+
     cause = "Python %d.%d is too old, 3.9 is needed" % sys.version_info[:2]  # noqa: UP031
     event = {"event": "failed", "step": "start", "message": cause, "hint": "write a current system to the card"}
     print(json.dumps(event))
     sys.exit(1)
 
+gc.disable()  # until a job begins: imports create many objects, and little garbage
 os.umask(0o022)
-if len(sys.argv) > 1:
+target = sys.argv[1] if len(sys.argv) > 1 else ""
+connection = sys.argv[2] if len(sys.argv) > 2 else ""
+if target:
     # If /run is full, the job runs from the zipapp. If a concurrent job was faster, its folder is used.
     with contextlib.suppress(OSError):
-        install(sys.path[0], sys.argv[1])
-    if os.path.exists(os.path.join(sys.argv[1], "__main__.py")):
-        sys.path[0] = sys.argv[1]
+        install(sys.path[0], target)
+    if os.path.exists(os.path.join(target, "__main__.py")):
+        sys.path[0] = target
 if os.path.isdir(sys.path[0]):
     with contextlib.suppress(OSError):
         os.utime(sys.path[0])  # the time of its last use
     # On a full file system Python may leave truncated bytecode, which it then fails to import (cpython#126606).
     sys.dont_write_bytecode = not has_space(sys.path[0])
 
+if connection:
+    from omega.agent.handover import delegate
+
+    code = delegate(sys.path[0], connection)
+    if code is not None:
+        sys.exit(code)
+
 from omega.agent.job import main  # noqa: E402 - from the folder that was chosen above
 
-sys.exit(main())
+sys.exit(main(sys.path[0], connection))

@@ -4,7 +4,8 @@ A job is one line of JSON: ``{"steps": [...], "dry_run": false, "now": SECONDS}`
 
 A command such as `deploy` sends twenty jobs, and a board needs seconds to start Python and import a step. So after a
 job with ``"stay": true`` has succeeded, the agent reports `idle` and waits for the line NEXT. Each such job runs in a
-child process, and so inherits the imports of earlier jobs, but neither their locks nor their cached facts.
+child process, and so inherits the imports of earlier jobs, but neither their locks nor their cached facts. After an
+everyday command, the agent also waits for the next command: see `omega.agent.handover`.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ import traceback
 from collections.abc import Iterator
 from typing import Any
 
+from omega.agent import handover
 from omega.agent.board import Board
 from omega.agent.step import Step
 from omega.system.errors import Cancelled, Failure
@@ -33,7 +35,6 @@ from omega.system.job import called_by
 LOCK = "/run/rpiomega-bootstrap.lock"
 LOCK_TIMEOUT = 120.0
 NEXT = "next\n"
-IDLE_TIMEOUT = 60  # seconds
 BUG_HINT = "this is a bug in rpiomega: to report it, attach the file that `rpiomega doctor --report` writes"
 # A job with one of these keys takes over the standard streams: the module's `main` gets the key's value.
 PIPES = {
@@ -65,8 +66,31 @@ def emit(event: str, **values: object) -> None:
             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
-def main() -> int:
-    """Run the jobs given on standard input; return 0 if all steps went well."""
+def main(folder: str = "", connection: str = "") -> int:
+    """Run the jobs given on standard input; return 0 if all steps went well.
+
+    :param connection: with `folder`, as for `handover.delegate`: a child then serves the following commands
+    """
+    code = _serve_command()
+    if connection and not code and not os.fork():
+        try:
+            _serve_later_commands(folder, connection)
+        finally:
+            os._exit(0)
+    return code
+
+
+def _serve_later_commands(folder: str, connection: str) -> None:
+    os.setsid()
+    handover.release_streams()
+    while successor := handover.await_successor(folder, connection):
+        code = _serve_command()
+        handover.finish(successor, code)
+        if code:
+            return
+
+
+def _serve_command() -> int:
     # A login script may have printed text without an end of line.
     sys.stdout.write("\n")
     while True:
@@ -105,9 +129,9 @@ def _import_steps(job: dict[str, Any]) -> None:
 
 
 def _await_next() -> bool:
-    """Return whether to run another job. After IDLE_TIMEOUT, SIGALRM ends the agent."""
+    """Return whether to run another job. SIGALRM ends an agent that stays idle."""
     emit("idle")
-    signal.alarm(IDLE_TIMEOUT)
+    signal.alarm(handover.IDLE_TIMEOUT)
     line = _read_line()
     signal.alarm(0)
     return line == NEXT and os.path.exists(__file__)  # `rpiomega reset` deletes the agent's code
@@ -115,6 +139,7 @@ def _await_next() -> bool:
 
 def _serve(job: dict[str, Any], received: float) -> int:
     """Run a job that has arrived at this monotonic time; return 0 if all steps went well, 1 otherwise."""
+    gc.enable()
     for key in PIPES.keys() & job:
         return importlib.import_module(PIPES[key]).main(job[key])
     board = Board(job.get("root", "/"), log=lambda text: emit("log", text=text), tell=emit)

@@ -39,8 +39,9 @@ LAUNCHER = r"""
 cd /
 umask 077
 if [ "$(id -u)" = 0 ]; then become=; else become="sudo -n"; fi
+connection=${PERSISTENT:+$SSH_CONNECTION}
 if [ -e "$CACHED/__main__.py" ]; then
-  $become python3 -X utf8 -I "$CACHED" && exit
+  $become python3 -X utf8 -I "$CACHED" "" "$connection" && exit
   code=$?
   $become true || exit $NO_SUDO
   exit $code
@@ -60,18 +61,23 @@ trap 'exit 129' HUP INT TERM
 printf '\n{"event": "upload"}\n'
 read -r size || exit
 head -c "$size" >"$folder/node.pyz" || exit $NO_SPACE
-$become python3 -X utf8 -I "$folder/node.pyz" "$CACHED"
+$become python3 -X utf8 -I "$folder/node.pyz" "$CACHED" "$connection"
 """
 _digest_lock = threading.Lock()
 
 
-def launcher(install: bool) -> str:
-    """Return the script that starts the agent; `install`: install Python if it is missing."""
+def launcher(install: bool, is_persistent: bool = False) -> str:
+    """Return the script that starts the agent.
+
+    :param install: install Python if it is missing
+    :param is_persistent: the connection outlives the command, and so does the agent
+    """
     with _digest_lock:  # the threads of all nodes need it at the same moment
         digest = _digest()
     variables = {
         "CACHED": f"{layout.AGENT_CACHE}/{digest}",
         "INSTALL": "yes" if install else "no",
+        "PERSISTENT": "yes" if is_persistent else "",
         "ENVIRONMENT": " ".join(f"{name}={value}" for name, value in apt.ENVIRONMENT.items()),
         "DPKG": " ".join(apt.DPKG),
         "APT": " ".join(apt.APT),
@@ -134,7 +140,7 @@ def run(
     job = {"steps": [step.to_json() for step in steps], "dry_run": dry_run, "stay": True}
     read_only = read_only or dry_run
     woken = _wake(remote, read_only)
-    process = woken or remote.start(launcher(install), read_only=read_only)
+    process = woken or remote.start(launcher(install, bool(remote.pool.persistent_folder)), read_only=read_only)
     output = boundary.Output(process, remote.at, timeout, boundary.MAX_JOB_BYTES)
     done = []
     failed = None

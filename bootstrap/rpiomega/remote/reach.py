@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
+import os
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
@@ -87,10 +88,22 @@ def board(
 def connected(
     pool: Pool, site: Site, name: str, wait: float, log: Callable[[str], None] = lambda line: None
 ) -> BoardConnection:
-    """Return the connection to the node `name`, as soon as it answers. Raise SshError if it does not in `wait` s."""
+    """Return the connection to the node `name`, as soon as it answers. Raise SshError if it does not in `wait` s.
+
+    An everyday command neither reboots nor replaces a node, so it identifies each only once for each login.
+    """
     found = board(pool, site, site.nodes[name], log)
+    known = pool.identified.get(name)
+    if isinstance(known, BoardConnection) and os.path.exists(known.control_path(known.at)):
+        found.at = known.at
+        found.via = known.via
+        found.machine = known.machine
+        return found
+
     with explain_master_down(site, name):
         found.connect(wait)
+    if pool.persistent_folder:
+        pool.identified[name] = found
     return found
 
 

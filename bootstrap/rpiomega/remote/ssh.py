@@ -94,6 +94,7 @@ class Pool:
         self.known_hosts_lock = threading.Lock()
         self.idle: dict[str, subprocess.Popen[bytes]] = {}  # by control path; see `Remote.set_aside`
         self.located: dict[str, Remote] = {}  # by node, until it has its address; see `rpiomega.remote.locate`
+        self.identified: dict[str, Remote] = {}  # by node; see `rpiomega.remote.reach.connected`
         self._remotes: list[Remote] = []
         self._owners: dict[tuple[str, ...], dict[str, list[str]]] = {}
         self._warn = warn

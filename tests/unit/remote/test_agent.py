@@ -8,9 +8,12 @@ import sys
 import tempfile
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
+import psutil
 import pytest
 
+from omega.agent import handover
 from omega.agent.call import Call
 from omega.board.clock import Clock
 from omega.board.salt.keys import read_fingerprint, read_minion_keys
@@ -18,9 +21,9 @@ from omega.board.sources import ConfigureSources
 from omega.system import apt, layout
 from omega.system.polling import until
 from rpiomega.errors import NodeError, Stopped
-from rpiomega.remote import agent
+from rpiomega.remote import agent, persistent
 from rpiomega.remote.node import Node
-from rpiomega.remote.ssh import Settings, SshError
+from rpiomega.remote.ssh import Pool, Settings, SshError
 
 HERE = "127.0.0.1"
 
@@ -303,3 +306,75 @@ def test_launcher_removes_the_zipapp(tmp_path):
     (folder / "mktemp").chmod(0o755)
     assert launch(folder).returncode == 0
     assert not scratch.exists()
+
+
+@pytest.fixture
+def command(sshd, monkeypatch, extend_agent):
+    """Return a function that runs the TRACED_STEP as an everyday command. The paths of `tmp_path` would be too long."""
+    sshd.start()
+    extend_agent(TRACED_STEP)
+
+    def run(job=traced_job):
+        with Pool(sshd.settings(), persistent_folder=persistent.folder()) as pool:
+            remote = pool.remote([HERE])
+            remote.connect(0)
+            return job(Node(remote))
+
+    with tempfile.TemporaryDirectory(dir="/tmp") as folder:
+        monkeypatch.setattr(persistent, "FOLDER", Path(folder, "sockets"))
+        monkeypatch.setattr(layout, "AGENT_CACHE", f"{folder}/agents")
+        run(lambda node: node.remote.run("true"))  # the first login changes known_hosts, and so the socket's name
+        yield run
+        persistent.stop_all()
+        for idle in idle_agents():
+            idle.kill()
+
+
+def idle_agents():
+    """Return the agents that wait for a command."""
+    listening = [each for each in psutil.net_connections("unix") if each.laddr.startswith(layout.AGENT_CACHE)]
+    return [psutil.Process(each.pid) for each in listening if each.pid and os.path.exists(each.laddr)]
+
+
+def await_idle_agent():
+    (idle,) = until(idle_agents, 10, "an agent to wait for the next command", pause=0.02)
+    return idle
+
+
+def test_the_next_command_gets_the_agents_imports_but_not_its_state(command):
+    importer, _ = command()
+    for _ in range(2):
+        await_idle_agent()
+        assert command() == (importer, 1)
+
+
+def test_only_root_reaches_an_idle_agent(command):
+    command()
+    await_idle_agent()
+    (socket,) = Path(layout.AGENT_CACHE).glob(f"*/{handover.SOCKET_NAME}")
+    until(lambda: socket.stat().st_mode & 0o077 == 0, 10, "a private socket")
+    assert socket.stat().st_uid == 0
+
+
+@pytest.mark.parametrize("fault", ["new login", "killed"])
+def test_an_idle_agent_is_replaced(command, fault):
+    first, _ = command()
+    idle = await_idle_agent()
+    if fault == "killed":
+        idle.kill()
+    else:
+        persistent.stop_all()
+    second, _ = command()
+    assert second != first
+    assert await_idle_agent() != idle
+    assert command()[0] == second
+
+
+def test_a_job_that_kills_an_inherited_agent_fails_and_is_not_repeated(command, extend_agent, tmp_path):
+    runs = tmp_path / "runs"
+    extend_agent(f"import os\nsaltkeys.seen_by_master = lambda *_: (open('{runs}', 'ab', 0).write(b'x'), os.abort())")
+    command(lambda node: node.query(read_fingerprint))
+    await_idle_agent()
+    with pytest.raises(SshError, match="exited with code 134"):
+        command(lambda node: node.query(read_minion_keys, {"a": ""}, 0))
+    assert runs.read_text() == "x"

@@ -15,6 +15,7 @@ from click.testing import CliRunner
 
 from rpiomega.commands import cli
 from rpiomega.remote import persistent, ssh
+from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import Pool, SshError
 
 HERE = "127.0.0.1"
@@ -115,11 +116,25 @@ with Pool({server.settings()!r}, persistent_folder=PosixPath("{persistent.folder
             server.cut()
 
 
-def test_only_everyday_commands_leave_connections_open(server, sockets, tmp_path):
+@pytest.fixture
+def site_file(server, tmp_path):
     users = {"admin": getpass.getuser(), "port": server.port, "identity": "key", "known_hosts": "known_hosts"}
     site = {"cluster": "home", "nodes": {"pi": {"address": HERE, "roles": ["master", "manager"]}}, "users": users}
     (tmp_path / "site.sls").write_text(yaml.safe_dump({"rpiomega": site}))
-    options = ["--site", str(tmp_path / "site.sls"), "--ssh-config", "/dev/null"]
+    return tmp_path / "site.sls"
+
+
+@pytest.mark.parametrize("is_everyday", [True, False])
+def test_an_everyday_command_identifies_a_node_once_for_each_login(site_file, is_everyday):
+    with Session(site_file, ssh_config=Path("/dev/null"), is_persistent=is_everyday) as session:
+        first = session.node("pi").remote
+        assert (session.node("pi").remote.machine is first.machine) == is_everyday
+        first.end_master()
+        assert session.node("pi").remote.machine is not first.machine
+
+
+def test_only_everyday_commands_leave_connections_open(site_file, sockets):
+    options = ["--site", str(site_file), "--ssh-config", "/dev/null"]
     result = CliRunner().invoke(cli.main, ["history", "shop", *options])
     assert len(list(sockets.iterdir())) == 1, result.output
     assert CliRunner().invoke(cli.main, ["ssh", "pi", *options, "true"]).exit_code == 0

@@ -11,9 +11,7 @@ from omega.apps.address import claims
 from omega.apps.model import image_names
 from omega.apps.model.permissions import Footprint
 from omega.apps.model.version import AppVersion
-from omega.apps.records import source_store
 from omega.apps.records.record_store import AppRecord, DeploymentRecord
-from omega.apps.records.source_store import SourceSummary
 from omega.apps.run import preflight
 from omega.apps.run.preflight import NodeReport
 from omega.plans.cluster import Cluster
@@ -26,7 +24,6 @@ from omega.plans.facts import (
     resolve_images,
     without_rejected,
 )
-from omega.system import layout
 from rpiomega.apps.cluster import SshCluster
 from rpiomega.apps.deploy.build import Builds, always_pulls
 from rpiomega.apps.deploy.spec import ClusterFacts, Spec
@@ -74,17 +71,11 @@ class NodeFacts:
 
 def gather_cluster(cluster: SshCluster, name: str) -> ClusterFacts:
     """Return the master's records, and what a manager lists. Raise Refused (``no_manager``)."""
-    records = cluster.read_records()
-    swarm = cluster.swarm
-    return ClusterFacts(name, swarm.site, cluster.placement, records, swarm.overlays, taken_names(swarm, name))
-
-
-def gather_cluster_and_sources(cluster: SshCluster, name: str) -> tuple[ClusterFacts, SourceSummary]:
-    """Return `gather_cluster`, and the master's summary of the project's source files, which is read meanwhile."""
-    master = connect_master(cluster.session)
+    connect_master(cluster.session)
     with ThreadPoolExecutor(1) as background:
-        summary = background.submit(lambda: master.query(source_store.read_summary, layout.SECRETS, name))
-        return gather_cluster(cluster, name), summary.result()
+        records = background.submit(cluster.read_records)
+        swarm = cluster.swarm
+    return ClusterFacts(name, swarm.site, cluster.placement, records.result(), swarm.overlays, taken_names(swarm, name))
 
 
 def taken_names(swarm: SwarmOverview, *own: str) -> dict[str, str]:

@@ -30,7 +30,7 @@ from rpiomega.apps.deploy import deployed_files, former_data, listing, origins, 
 from rpiomega.apps.deploy.build import Builder
 from rpiomega.apps.deploy.consent import Confirmation
 from rpiomega.apps.deploy.decision import Decision, decide
-from rpiomega.apps.deploy.facts import gather_cluster_and_sources, gather_node, taken_names
+from rpiomega.apps.deploy.facts import gather_cluster, gather_node, taken_names
 from rpiomega.apps.deploy.name_search import PortSearch
 from rpiomega.apps.deploy.spec import APP, ClusterFacts, DeployRequest, Spec, choose_kind, resolve
 from rpiomega.apps.deploy.upload import send_files
@@ -54,7 +54,8 @@ def deploy(session: Session, project: Project, request: DeployRequest) -> bool:
     with lock.hold(session, name, request.timeout) as held:
         started = time.monotonic()
         cluster = SshCluster(session)
-        facts, summary = gather_cluster_and_sources(cluster, name)
+        facts = gather_cluster(cluster, name)
+        summary = listing.read_summary(session, name)
         if not request.ignore_missing:
             listing.require_complete(session, project, summary)
         digests = listing.file_digests(session, project)
