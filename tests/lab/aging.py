@@ -16,6 +16,9 @@ from rpiomega_lab import engine, pi
 
 SWARM = "/var/lib/docker/swarm"
 CONSUL = "/var/lib/docker/volumes/rpiomega-consul/_data"
+NETWORK_STORE = "/var/lib/docker/network/files/local-kv.db"
+CONTAINERD_STORE = "/var/lib/containerd/io.containerd.metadata.v1.bolt/meta.db"
+META_PAGES = 8192  # bytes; BoltDB has checksums only for these
 STOP_DOCKER = "systemctl stop docker.socket docker"
 
 
@@ -56,6 +59,12 @@ def damage_consul_log(cluster, node):
 def erase_logs(cluster, node):
     """Delete the Raft logs of the swarm and of Consul, as a file system check may."""
     cluster.on(node, f"{STOP_DOCKER}; rm -r {SWARM}/raft {CONSUL}/raft")
+
+
+def zero_store(cluster, node, file, start):
+    """Zero a database of Docker or containerd from this byte on."""
+    zero = f"size=$(stat -c %s {file}) && truncate -s {start} {file} && truncate -s $size {file}"
+    cluster.on(node, f"{STOP_DOCKER} containerd && {zero}")
 
 
 def _overwrite(cluster, node, file, first, blocks):

@@ -1,4 +1,4 @@
-"""Recognise the messages with which Docker and Consul reject their own files. No restart or apply cures those."""
+"""Recognise the messages with which Docker, containerd and Consul reject their files. No restart cures those."""
 
 from __future__ import annotations
 
@@ -31,6 +31,8 @@ _UNREADABLE = (
     r"|invalid character|unexpected end of JSON|\bEOF\b"
 )
 _DOCKER_FAILURE = re.compile(rf"{_GO_CRASH}|^(?!time=).*({_UNREADABLE})|level=fatal.*({_UNREADABLE})", re.MULTILINE)
+# containerd either crashes, or runs without the services that need its database. dockerd then starts no container.
+_CONTAINERD = re.compile(rf'msg="failed to load plugin".*({_UNREADABLE}).*io\.containerd\.metadata')
 # From Consul (agent/consul/server.go, agent/agent.go) and hashicorp/raft. BoltDB has no checksums, so most damage
 # ends in a panic with any text (measured on 1.8.7).
 _CONSUL = re.compile(
@@ -52,16 +54,32 @@ def of_docker(log: str) -> DamagedStore | None:
     """Return the store for which dockerd has last exited, if its log shows one."""
     failures = list(_DOCKER_FAILURE.finditer(log))
     for failure in reversed(failures):
-        line, _, rest = log[failure.start() :].partition("\n")
+        line = log[failure.start() :].partition("\n")[0]
         evidence = line
         if re.match(_GO_CRASH, line):
-            evidence = "".join(rest.split("\ngoroutine ")[1:2])  # the stack of the one that has crashed
+            evidence = _crashed_stack(log[failure.start() :])
             if "bbolt" not in evidence:
                 continue
         for path, words in _DOCKER_STORES.items():
             if re.search(words, evidence):
                 return DamagedStore(path, _shortened(line))
     return None
+
+
+def of_containerd(log: str) -> str:
+    """Return the line with which containerd has rejected its database at its last start, or ""."""
+    for start in reversed(log.split('msg="starting containerd"')):
+        crash = re.search(_GO_CRASH, start, re.MULTILINE)
+        if crash and "bbolt" in _crashed_stack(start[crash.start() :]):
+            return _shortened(start[crash.start() :].partition("\n")[0])
+        if crash or "containerd successfully booted" in start:  # otherwise it is just starting again
+            return _last_match(_CONTAINERD, start)
+    return ""
+
+
+def _crashed_stack(crash: str) -> str:
+    """Return the stack of the goroutine that has crashed, which comes first."""
+    return "".join(crash.split("\ngoroutine ")[1:2])
 
 
 def of_swarm(text: str) -> str:

@@ -40,7 +40,7 @@ class Node:
         monkeypatch.setattr(self.board, "has", lambda command: True)
 
     def _run(self, command, **_):
-        if command[0] == "journalctl":
+        if command[0] == "journalctl" and "--unit=docker.service" in command:
             return process.Result(0, self.daemon.log.read_text(errors="replace"))
         if command[-1] == "docker.service" and command[1] == "stop":
             self.daemon.stop()

@@ -25,11 +25,13 @@ def of_daemons(board: Board, engine: Engine) -> dict[str, str]:
     if info:
         found["Swarm"] = damage.of_swarm((info.get("Swarm") or {}).get("Error") or "")
     elif board.has("docker") and board.has("journalctl"):
-        last_start = docker_log().rpartition('msg="Starting up"')[2]
+        last_start = read_log("docker").rpartition('msg="Starting up"')[2]
         if store := damage.of_docker(last_start):
             found["Docker"] = f"{store.path} is damaged ({store.message})"
         else:
             found["Swarm"] = damage.of_swarm(last_start)
+    if not (info or {}).get("ContainersRunning") and (message := of_containerd(board)):
+        found["Docker"] = f"containerd's database is damaged ({message})"
     if _has_lost_consul_data(board):
         found["Consul"] = "its Raft log is gone"
     elif info and consul.read_leader(board)[1]:
@@ -37,9 +39,14 @@ def of_daemons(board: Board, engine: Engine) -> dict[str, str]:
     return {component: message for component, message in found.items() if message}
 
 
-def docker_log(since: float = 0.0) -> str:
-    """Return the end of dockerd's log of this boot, from a Unix time on."""
-    command = ["journalctl", "--boot", "--unit=docker.service", "--output=cat", f"--since=@{since:.6f}"]
+def of_containerd(board: Board) -> str:
+    """Return the line with which containerd has rejected its database, or ""."""
+    return damage.of_containerd(read_log("containerd")) if board.has("journalctl") else ""
+
+
+def read_log(service: str, since: float = 0.0) -> str:
+    """Return the end of a service's log of this boot, from a Unix time on."""
+    command = ["journalctl", "--boot", f"--unit={service}.service", "--output=cat", f"--since=@{since:.6f}"]
     return process.logged([*command, "--lines", LOG_LINES]).stdout
 
 

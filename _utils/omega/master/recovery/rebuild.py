@@ -18,11 +18,23 @@ from omega.apps.run import docker_api, replicas, runtime, starter
 from omega.apps.run.placement import NodeDetails
 from omega.cluster import damage, swarm_objects
 from omega.cluster.swarm_objects import SwarmObject
-from omega.health.facts.damage import docker_log
+from omega.health.facts.damage import of_containerd, read_log
 from omega.replication import memory, records
 from omega.replication.protocol import Record
 from omega.replication.transfer import TransferState
-from omega.system import consul_agent, dockerd, files, formats, job, layout, local_api, process, service_data, systemctl
+from omega.system import (
+    consul_agent,
+    containerd,
+    dockerd,
+    files,
+    formats,
+    job,
+    layout,
+    local_api,
+    process,
+    service_data,
+    systemctl,
+)
 from omega.system.errors import Failure
 from omega.system.schema import Name
 
@@ -120,13 +132,16 @@ def set_state_aside(board: Board) -> str:
     # A node that has missed an apply must not run all states before the rebuild does, which starts the timer again.
     systemctl.run("stop", "rpiomega-catch-up.timer", "rpiomega-catch-up.service", finish=True)
 
+    is_containerd_damaged = bool(of_containerd(board))
     try:
         _systemctl("stop", "docker.socket", "docker.service")
         _move(board, f"{root}/swarm", f"{kept}/swarm")
+        if is_containerd_damaged:
+            _set_containerd_aside(board, os.path.basename(kept))
     finally:
         stores = _start_docker(board, root, kept)
-    if damage.NETWORK_STORE in stores:
-        _remove_containers_of_lost_networks()
+    if is_containerd_damaged or damage.NETWORK_STORE in stores:
+        _remove_stopped_app_containers()
 
     # A power cut leaves the containers of tasks, and only their swarm would remove them.
     for container in docker_api.containers(dockerd.SERVICE_NAME):
@@ -153,7 +168,7 @@ def _start_docker(board: Board, root: str, kept: str) -> list[str]:
             _systemctl("start", "docker.service")
             return stores
         except Failure:
-            store = damage.of_docker(docker_log(started))
+            store = damage.of_docker(read_log("docker", started))
             if not store or store.path in stores:
                 raise
         _systemctl("stop", "docker.socket", "docker.service")
@@ -170,8 +185,22 @@ def _set_store_aside(board: Board, store: str, root: str, kept: str) -> None:
             process.must(["ip", "link", "delete", os.path.basename(bridge)], finish=True)
 
 
-def _remove_containers_of_lost_networks() -> None:
-    """A container names its networks by ID, and so cannot start again. An app creates both when it starts."""
+def _set_containerd_aside(board: Board, name: str) -> None:
+    """With a new database, containerd would delete all layers. They may be large, and so stay on their file system."""
+    root = containerd.root()
+    kept = f"{root}/before-rebuild-{name}"
+    _systemctl("stop", "containerd.service")
+    os.mkdir(board.path(kept), 0o700)
+    plugins = board.glob(f"{root}/io.containerd.*")
+    for path in sorted(plugins, key=lambda path: ".metadata." in path):  # until then, the next rebuild finds the damage
+        _move(board, path, f"{kept}/{os.path.basename(path)}")
+    systemctl.run("reset-failed", "containerd.service", finish=True)
+    _systemctl("start", "containerd.service")
+    job.note(f"containerd's database was damaged, and is now in {kept}")
+
+
+def _remove_stopped_app_containers() -> None:
+    """A container cannot start without its networks and layers, which it names by ID. An app creates new ones."""
     for container in docker_api.containers(APP_LABEL):
         if container["State"] != "running":
             docker_api.engine("DELETE", f"/containers/{container['Id']}?force=true")
