@@ -426,6 +426,29 @@ def test_dockers_other_failures_cost_it_no_store(log):
     assert damage.of_docker(log) is None
 
 
+STARTING, BOOTED = 'level=info msg="starting containerd"\n', 'level=info msg="containerd successfully booted in 1s"\n'
+NO_PLUGIN = 'level=warning msg="failed to load plugin" error="{}" id=io.containerd.metadata.v1.bolt\n'
+
+
+@pytest.mark.parametrize(
+    ("log", "is_damage"),
+    [
+        (STARTING + BOLT_PANIC, True),
+        (STARTING + BOLT_PANIC + STARTING, True),
+        (STARTING + NO_PLUGIN.format("invalid database") + BOOTED, True),
+        (STARTING + BOLT_PANIC + STARTING + BOOTED, False),
+        (STARTING + NO_PLUGIN.format("no space left on device") + BOOTED, False),
+        (
+            STARTING + "panic: nil map\n\ngoroutine 7 [running]:\ncri.New()\n\ngoroutine 8 [select]:\nbbolt.Open()",
+            False,
+        ),
+        ("", False),
+    ],
+)
+def test_only_the_last_start_of_containerd_shows_a_damaged_database(log, is_damage):
+    assert bool(damage.of_containerd(log)) is is_damage
+
+
 @pytest.mark.parametrize(
     ("has_marker", "peers", "is_damage"), [(True, None, True), (True, ["10.0.0.1:8300"], False), (False, None, False)]
 )
