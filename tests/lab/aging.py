@@ -61,9 +61,9 @@ def erase_logs(cluster, node):
     cluster.on(node, f"{STOP_DOCKER}; rm -r {SWARM}/raft {CONSUL}/raft")
 
 
-def zero_store(cluster, node, file, start):
-    """Zero a database of Docker or containerd from this byte on."""
-    zero = f"size=$(stat -c %s {file}) && truncate -s {start} {file} && truncate -s $size {file}"
+def zero_store(cluster, node, file):
+    """Zero a database of Docker or containerd behind its META_PAGES."""
+    zero = f"size=$(stat -c %s {file}) && truncate -s {META_PAGES} {file} && truncate -s $size {file}"
     cluster.on(node, f"{STOP_DOCKER} containerd && {zero}")
 
 

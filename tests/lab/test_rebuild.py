@@ -97,14 +97,13 @@ def test_all_certificates_have_expired_and_dockers_stores_are_damaged(home):
     for node in home.names:
         aging.expire_swarm_certificate(home, node)
         home.on(node, aging.STOP_DOCKER)
-    aging.zero_store(home, second, aging.CONTAINERD_STORE, aging.META_PAGES)  # it crashes, and dockerd hangs
-    aging.zero_store(home, third, aging.CONTAINERD_STORE, 0)  # it runs without its services
-    aging.zero_store(home, third, aging.NETWORK_STORE, aging.META_PAGES)
+    for store in (aging.CONTAINERD_STORE, aging.NETWORK_STORE):  # on one manager, so that Consul keeps its quorum
+        aging.zero_store(home, third, store)
     for node in home.names:
         home.on(node, "systemctl start --no-block docker")
     home.wait_for_write("notes", worker)
     home.wait_for_hint()
-    home.wait("the damage", lambda: home.rpiomega("status", "--json").stdout.count("containerd's database") == 2)
+    home.wait("the damage", lambda: "containerd's database" in home.rpiomega("status", "--json").stdout)
 
     home.must("rebuild", "--yes")
 
