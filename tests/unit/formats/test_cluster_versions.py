@@ -29,7 +29,7 @@ def cluster(sshd, tmp_path, monkeypatch):
     """`cluster(version)` returns the files `site` and `ssh_config` of nodes that all have this version."""
     sshd.start()
     monkeypatch.setattr(reach, "IDENTIFY", reach.IDENTIFY.replace(layout.LIBRARY, str(tmp_path)))
-    monkeypatch.setattr(agent, "launcher", lambda install: f"touch {tmp_path}/agent-has-run; exit 1")
+    monkeypatch.setattr(agent, "launcher", lambda *_, **__: f"touch {tmp_path}/agent-has-run; exit 1")
     monkeypatch.setenv("RPIOMEGA_LOGS", str(tmp_path))
     users = {"admin": getpass.getuser(), "port": sshd.port, "identity": "key", "known_hosts": "known_hosts"}
     (tmp_path / "site.sls").write_text(
