@@ -10,7 +10,7 @@ from nodes import Failed
 from omega.replication import records
 from omega.replication.daemon import TIMING_VARIABLE
 from omega.replication.protocol import Record, Timing
-from omega.system import layout
+from omega.system import formats, layout
 from rpiomega_lab import diary
 from rpiomega_lab.diary import APP
 
@@ -44,7 +44,7 @@ def record(cluster, app: str = APP) -> Record:
     for node in cluster.on():
         status, value = cluster.ask(node, ["consul", "GET", f"/v1/kv/{records.PREFIX}{app}?raw&consistent"])[0]
         if status == 200:
-            return Record(**value)
+            return Record(**formats.REPLICA.read(value, app))
     raise Failed("no node can read the record")
 
 

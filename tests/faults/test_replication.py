@@ -269,7 +269,7 @@ def test_r10_the_data_through_all_operations(fault, cluster):
         return cluster.rpiomega("exec", APP, "uploads", "--", "sh", "-c", "cat /data/* | sha256sum").stdout
 
     fault.touched.update(cluster.names)
-    fault.undo_later("replication", cluster.deploy)
+    fault.undo_later("replication", lambda: cluster.deploy("--replicate"))  # the site file remembers `off`
     fault.begins("off, on, maintenance, backup, failover, restore, off")
     writer = diary.Client(cluster.lab)  # without an earlier row, the app has no data yet
     try:
