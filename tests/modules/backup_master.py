@@ -60,7 +60,7 @@ class Board:
 
     def __init__(self, root):
         self.root, self.fail, self.jobs = root, None, 0
-        self.pool = types.SimpleNamespace(stop=types.SimpleNamespace(is_set=lambda: False))
+        self.pool = types.SimpleNamespace(stop=types.SimpleNamespace(is_set=lambda: False), persistent_folder=None)
         (root / "etc/rpiomega/secrets").mkdir(mode=0o700, parents=True)
         (root / mark.PATH[1:]).write_text(mark.text("omega", "pi1"))
 
