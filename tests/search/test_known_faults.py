@@ -648,3 +648,10 @@ def test_an_app_does_not_move_onto_the_volume_of_its_original(home):
     del engine.volumes["films_db"]
     home.original = None
     done(home.run("move films --to pi2"))
+
+
+def test_a_version_starts_only_once_the_master_has_noted_the_attempt(home):
+    """The next deployment could not tell that the new permission was approved, and started the old image again."""
+    home.deploy("films", {FILMS: "own"}, node=WORKER)
+    cut(home.deploy("films", {FILMS: "own"}, grants=("socket",), image="good", cut=Cut("os.rename .*index.json")))
+    done(home.deploy("films", {FILMS: "own"}))

@@ -34,21 +34,24 @@ class Attempt(Operation):
 
     def run(self, cluster: Cluster) -> None:
         self.release.attempt = time.time()
-        if self.release.deployed:  # for `facts.reconcile`, if this command ends too early
+        if self.release.deployed or self.release.fallback:
+            # The node goes on if this command is interrupted. `facts.reconcile` needs both to accept its version.
             cluster.save_earlier_record(self.release.app, self.release.record)
-        self._record(cluster, history.UNCONFIRMED)  # the node goes on if this command is interrupted
+            self._record(cluster, history.UNCONFIRMED)
+        else:
+            self._record_if_possible(cluster, history.UNCONFIRMED)
         try:
             self.release.run(cluster)
         except Failure as error:
             self._has_failed = error.kind in (NOT_CHANGED, *VERSION_FAILED)
             raise
-        self._record(cluster, history.OK)
+        self._record_if_possible(cluster, history.OK)
 
     def undo(self, cluster: Cluster) -> str:
         note = self.release.undo(cluster)
         is_kept = self.release.deployed == self.release.record
         if self._has_failed and not is_kept:
-            self._record(cluster, history.FAILED)
+            self._record_if_possible(cluster, history.FAILED)
         return note
 
     def _record(self, cluster: Cluster, outcome: str) -> None:
@@ -57,10 +60,13 @@ class Attempt(Operation):
         names = {name: image_versions.describe(pin, images.version_of(pin, self.images)) for name, pin in pins.items()}
         entry = history.HistoryEntry(0, self.release.attempt, self.origin, outcome, version.id, pins, names)
         deployed = self.release.deployed
+        cluster.add_to_history(version.name, entry, deployed.version.id if deployed else "")
+
+    def _record_if_possible(self, cluster: Cluster, outcome: str) -> None:
         try:
-            cluster.add_to_history(version.name, entry, deployed.version.id if deployed else "")
+            self._record(cluster, outcome)
         except Failure as error:  # no reason to undo a version that works
-            cluster.warn(f"warning: `rpiomega history {version.name}` will be incomplete: {error}")
+            cluster.warn(f"warning: `rpiomega history {self.release.app}` will be incomplete: {error}")
 
 
 def add_data(plan: Plan, release: Release, data_plan: DataPlan, with_backup: bool = True) -> None:
