@@ -21,6 +21,7 @@ docker.clean.drop_ins:
       - /etc/systemd/system/docker.service.d/rpiomega-clock.conf
       - /etc/systemd/system/docker.service.d/rpiomega-disks.conf
       - /etc/systemd/system/docker.service.d/rpiomega-priority.conf
+      - /etc/systemd/system/docker.service.d/rpiomega-stop.conf
       - /etc/systemd/system/docker.service.d/rpiomega-vxlan.conf
 
 {% if salt['file.file_exists'](installed_record) %}

@@ -33,6 +33,18 @@ docker.priority:
     - require:
       - file: docker.clock
 
+{#- dockerd waits for each container's own stop timeout. By default systemd kills it after 90 s, takes the network down,
+    and kills the containers after 90 s more. An app has up to ten minutes, as its supervisor does. #}
+docker.stop_timeout:
+  file.managed:
+    - name: /etc/systemd/system/docker.service.d/rpiomega-stop.conf
+    - contents: |
+        # Written by rpiomega.
+        [Service]
+        TimeoutStopSec=11min
+    - require:
+      - file: docker.clock
+
 {#- dockerd moves an overlay network's interface to the host before it deletes it, and often exits in between. No task
     of that network could then start on this node: "error creating vxlan interface" (moby/libnetwork#1765). #}
 docker.vxlan:

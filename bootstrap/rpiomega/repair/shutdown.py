@@ -7,13 +7,14 @@ after the next boot the services are on the same nodes.
 from __future__ import annotations
 
 import contextlib
+import time
 
 from omega.apps.run.replicas import Replicas
 from omega.health.facts.model import FactsRequest, NodeFacts
 from omega.health.facts.node import read_facts
 from omega.health.monitoring.alerts import silence_alerts
 from omega.system import systemctl
-from omega.system.polling import NotYet, TimedOut, until
+from omega.system.polling import NotYet, until
 from rpiomega.apps import replication
 from rpiomega.errors import ChecksFailed, NodeError, Refused
 from rpiomega.health.status.view import ClusterView, Quorum, compose
@@ -24,7 +25,8 @@ from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import Remote, SshError
 
 UNDETECTABLE = "cannot detect through the SSH ProxyCommand whether the node is off"
-POWEROFF_TIMEOUT = 300.0  # seconds for a board to power off; systemd alone gives each unit 90 to stop
+POWEROFF_TIMEOUT = 1800.0  # seconds, after which systemd forces it (JobTimeoutSec of poweroff.target)
+SETTLE_TIME = 20.0  # seconds; once its network is down, a board still writes its caches and unmounts its disks
 
 
 def shutdown(session: Session, names: list[str] | None, force: bool) -> None:
@@ -148,31 +150,40 @@ def power_off(row: Row, remote: Remote) -> None:
     if done.returncode:
         last = done.stderr.decode(errors="replace").strip() or "no reason given"
         raise NodeError(f"cannot power off: {last}", "run `sudo systemctl poweroff` on the board")
-    row.start("waiting for power-off")
+    row.start("waiting for its apps to stop, and for power-off")
     _wait_until_off(remote)
 
 
 def _wait_until_off(remote: Remote) -> None:
-    """Wait until a board is unreachable. Raise NodeError after POWEROFF_TIMEOUT seconds.
+    """Wait until a board has been unreachable for SETTLE_TIME. Raise NodeError after POWEROFF_TIMEOUT seconds.
 
-    A refused connection proves nothing: sshd is among the first services to stop, long before Docker.
+    systemd takes the network down only after Docker has ended. A refused connection proves nothing: sshd is among the
+    first services to stop. Nor does a single probe without an answer, as over Wi-Fi.
     """
+    last_answer = time.monotonic()
 
-    def is_off() -> bool:
-        remote.end_master()
-        try:
-            remote.ask("true", remote.at, 3)
-        except SshError as error:
-            if error.kind in ("unreachable", "timeout"):
-                return True
-            if error.kind == "silent":  # Docker may still be stopping containers
-                raise NotYet(UNDETECTABLE) from None
-        raise NotYet("the node responds")
+    def lasting_failure() -> str:
+        nonlocal last_answer
+        kind = _probe(remote)
+        if kind not in ("unreachable", "timeout", "silent"):
+            last_answer = time.monotonic()
+            raise NotYet("the node responds")
+        if time.monotonic() - last_answer < SETTLE_TIME:
+            raise NotYet("the node unmounts its disks")
+        return kind
 
-    def timed_out(timeout: TimedOut) -> NodeError:
-        if timeout.seen == UNDETECTABLE:
-            return NodeError(UNDETECTABLE, "check the board: a Pi's green LED stays dark when it is off")
-        hint = "leave its power on; its console shows what the shutdown is waiting for"
-        return NodeError(f"the node is still on after {POWEROFF_TIMEOUT:.0f} s", hint)
+    hint = "leave its power on; its console shows what the shutdown is waiting for"
+    still_on = NodeError(f"the node is still on after {POWEROFF_TIMEOUT:.0f} s", hint)
+    kind = until(lasting_failure, POWEROFF_TIMEOUT, pause=2.0, failure=still_on, sleep=remote.pool.rest, extend=False)
+    if kind == "silent":  # Docker may still be stopping containers
+        raise NodeError(UNDETECTABLE, "check the board: a Pi's green LED stays dark when it is off")
 
-    until(is_off, POWEROFF_TIMEOUT, pause=2.0, failure=timed_out, sleep=remote.pool.rest, extend=False)
+
+def _probe(remote: Remote) -> str:
+    """Return the kind of the SshError with which a new login fails; "" if it succeeds."""
+    remote.end_master()
+    try:
+        remote.ask("true", remote.at, 3)
+    except SshError as error:
+        return error.kind
+    return ""

@@ -1,5 +1,8 @@
 """`rpiomega shutdown`: the quorum check, the power-off, and refusals."""
 
+import re
+import threading
+from pathlib import Path
 from subprocess import CompletedProcess
 from types import SimpleNamespace
 
@@ -7,17 +10,23 @@ import pytest
 from click.testing import CliRunner
 from fake_node import FakeNode
 
+from omega.apps.run import runtime
 from omega.health.facts.consul import ConsulMember
 from omega.health.facts.model import NodeFacts
 from omega.health.facts.node import read_facts
 from omega.health.monitoring.alerts import silence_alerts
+from omega.master.upgrade import run as upgrade_run
+from omega.system import systemctl
 from rpiomega.commands import cli
 from rpiomega.errors import NodeError
 from rpiomega.health.status.view import ClusterView, NodeEntry, Quorum
 from rpiomega.remote import reach
 from rpiomega.remote.ssh_errors import SshError
 from rpiomega.repair import shutdown
+from rpiomega.setup import reboot
 
+SALT = Path(__file__).parents[3] / "salt"
+ELAPSED = threading.local()  # each board has a thread
 SITE = """\
 rpiomega:
   cluster: omega
@@ -64,14 +73,28 @@ def test_the_master_cannot_be_removed(site_file):
     assert (done.exit_code, "rpiomega replace m" in done.output) == (2, True)
 
 
+@pytest.fixture(autouse=True)
+def clock(monkeypatch):
+    """The command's clock, which only the pauses of a `Board` advance."""
+    monkeypatch.setattr(shutdown, "time", SimpleNamespace(monotonic=lambda: getattr(ELAPSED, "seconds", 0)))
+
+
+def failures(*kinds):
+    return [SshError(kind, "", "") for kind in kinds]
+
+
+def rest(_seconds):
+    ELAPSED.seconds = getattr(ELAPSED, "seconds", 0) + 2
+
+
 class Board:
     """A board that takes the command and goes down: it refuses the login, closes the port of sshd, and is off."""
 
     at = "board"
 
     def __init__(self, name, sent, code=0):
-        self.name, self.sent, self.code, self.pool = name, sent, code, SimpleNamespace(rest=lambda seconds: None)
-        self.asked = [SshError(kind, "", "") for kind in ("auth", "lost", "refused", "unreachable")]
+        self.name, self.sent, self.code, self.pool = name, sent, code, SimpleNamespace(rest=rest)
+        self.asked = failures("auth", "lost", "refused", *["unreachable"] * 10)
 
     def run(self, script):
         self.sent.append(self.name)
@@ -113,10 +136,33 @@ def test_a_node_with_an_invalid_status_is_powered_off_and_reported_as_off(site_f
     assert (done.exit_code, sorted(sent)) == (0, sorted("mabw"))
 
 
-def test_a_proxy_command_that_hides_the_power_state_is_reported(monkeypatch):
-    monkeypatch.setattr(shutdown, "POWEROFF_TIMEOUT", 0)
+def test_a_board_that_misses_some_probes_while_its_apps_stop_is_not_off():
     board = Board("a", [])
-    board.asked = [SshError("silent", "", "")] * 9
+    board.asked = failures("refused", *["timeout"] * 9, "refused", *["unreachable"] * 10)
+    shutdown._wait_until_off(board)
+    assert board.asked == []
+
+
+def test_a_board_that_stays_on_is_reported(monkeypatch):
+    monkeypatch.setattr(shutdown, "POWEROFF_TIMEOUT", 0)
+    with pytest.raises(NodeError, match="still on"):
+        shutdown._wait_until_off(Board("a", []))
+
+
+def test_systemd_and_each_command_wait_for_the_whole_stop_time_of_an_app():
+    def stop_timeout(path):
+        return 60 * int(re.search(r"TimeoutStopSec=(\d+)min", (SALT / path).read_text())[1])
+
+    docker = stop_timeout("docker/service.sls")
+    replication = stop_timeout("replication/files/replication.service")
+    assert min(docker, replication) > runtime.STOP_TIME
+    assert docker < min(reboot.TIMEOUT, upgrade_run.BOOT_TIMEOUT, systemctl.TIMEOUT)
+    assert docker + replication < shutdown.POWEROFF_TIMEOUT
+
+
+def test_a_proxy_command_that_hides_the_power_state_is_reported():
+    board = Board("a", [])
+    board.asked = failures(*["silent"] * 11)
     with pytest.raises(NodeError, match="ProxyCommand"):
         shutdown._wait_until_off(board)
 
