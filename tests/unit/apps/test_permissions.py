@@ -320,8 +320,8 @@ def test_a_name_that_would_become_a_path_or_configuration_is_refused(project, co
     [
         ("/srv/media:/a", {"tv": [Mount("/srv/media", False)]}, {"shared:tv:/srv/media": False}),
         ("/srv/media:/a:ro", {"tv": [Mount("/srv/media/films", True)]}, {"shared:tv:/srv/media:ro": False}),
-        ("/srv/media:/a", {"tv": [Mount("/srv/media/films", False)]}, {"nested-mount:tv:/srv/media": True}),
-        ("/srv/media/films:/a:ro", {"tv": [Mount("/srv/media", True)]}, {"nested-mount:tv:/srv/media/films:ro": True}),
+        ("/srv/media:/a", {"tv": [Mount("/srv/media/films", False)]}, {"nested-mount:tv:/srv/media": False}),
+        ("/srv/media/films:/a:ro", {"tv": [Mount("/srv/media", True)]}, {"nested-mount:tv:/srv/media/films:ro": False}),
         ("/srv/media/films:/a", {"shop": [Mount("/srv/media", True)]}, {"nested-mount:/srv/media/films": True}),
         ("/srv/media:/a:ro", {"tv": [Mount("/srv/media", False), Mount("/", True), Mount("/srv/media2", True)]}, {}),
         ("/srv/media:/a", {"shop": [Mount("/srv/media", True)]}, {}),
@@ -329,6 +329,26 @@ def test_a_name_that_would_become_a_path_or_configuration_is_refused(project, co
 )
 def test_a_path_that_overlaps_deployed_data_is_listed(project, site, mount, deployed, expected):
     assert root_flags(wanted(project(f"volumes: ['{mount}']"), site, **deployed)) == expected
+
+
+@pytest.mark.parametrize(
+    ("volumes", "deployed", "words"),
+    [
+        ("'/srv/media:/a', '/srv/media/films:/b:ro'", {}, "mount /srv/media in its place"),
+        ("'/srv/media/films:/b:ro'", {"shop": [Mount("/srv/media", True)]}, "the deployed version"),
+        ("'/srv/media:/a'", {"tv": [Mount("/srv/media/films", False)]}, "shop can replace /srv/media/films"),
+        ("'/srv/media/films:/b:ro'", {"tv": [Mount("/srv/media", True)]}, "tv can replace /srv/media/films"),
+        ("'/srv/media/films:/b:ro'", {"tv": [Mount("/srv/media", True)]}, "mount /srv/media in both"),
+    ],
+)
+def test_a_nested_mount_names_its_cause_and_its_remedy(project, site, volumes, deployed, words):
+    (effect,) = wanted(project(f"volumes: [{volumes}]"), site, **deployed).values()
+    assert words in effect
+
+
+def test_the_remedy_for_a_nested_mount_needs_no_permission(project, site):
+    nested = [Mount("/srv/media", True), Mount("/srv/media/films", False)]
+    assert wanted(project("volumes: ['/srv/media:/a', '/srv/media:/b:ro']"), site, shop=nested) == {}
 
 
 def test_a_later_deployment_raises_no_question_for_an_earlier_one(project, site):
@@ -418,6 +438,14 @@ def test_the_deployment_of_an_app_asks_for_a_public_route_that_leads_elsewhere(p
     assert deploy(9000, first, "public:a")
     with pytest.raises(BadInput):
         deploy(9000, first)
+
+
+def test_only_a_new_permission_is_announced_as_wanted(project, site):
+    record = record_of(project("volumes: ['/srv/media:/a', '/srv/media/films:/b:ro']"), site)
+    assert "wants" in grants_of(allowed=["all"]).review(record).lines[0]
+    recorded = dataclasses.replace(record, permissions={"nested-mount:/srv/media/films": ROOT})
+    again = grants_of(recorded).review(record)
+    assert (again.statement, again.lines[0]) == ("", "shop keeps its permissions:")
 
 
 def test_apps_do_not_share_dockers_default_network(project):

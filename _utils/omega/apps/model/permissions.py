@@ -158,16 +158,29 @@ def _of_neighbours(own: Footprint, running: Footprint, neighbours: Sequence[Foot
 def _of_nested_mounts(name: str, own: Sequence[Mount], running: Sequence[Mount]) -> Iterator[Permission]:
     """Yield the paths that the project could replace with a link, which dockerd follows at a container's restart.
 
+    The gate refuses such a link only when rpiomega starts the app. A container can end, and so be restarted, at will.
+
     :param running: the mounts of the deployed version, whose containers run until the new ones start, and after a
         rollback
     """
     for mount in own:
-        neighbours = own if mount in running else [*own, *running]
+        neighbours = own if mount in running else [*running, *own]
         for neighbour in neighbours:
             for outer, inner in ((mount, neighbour), (neighbour, mount)):
                 if outer.can_replace(inner.path) and not outer.is_system:  # which `path:` lists as ROOT
-                    path = inner.path.removeprefix(f"{naming.folder_of(name)}/project/")
-                    yield Permission(f"nested-mount:{path}", ROOT)
+                    yield _nested_in_project(name, outer, inner, is_lasting=neighbour in own)
+
+
+def _nested_in_project(name: str, outer: Mount, inner: Mount, is_lasting: bool) -> Permission:
+    """One project has both the container that could make the link, and the one that would get its target."""
+    project = f"{naming.folder_of(name)}/project/"
+    parent = outer.path.removeprefix(project)
+    effect = f"{ROOT}; a container that writes {parent} can replace this path with a link to the node's files"
+    if is_lasting:
+        effect += f"; to avoid this, mount {parent} in its place"
+    else:
+        effect += "; only because of the deployed version's mount"
+    return Permission(f"nested-mount:{inner.path.removeprefix(project)}", effect)
 
 
 def _of_shared_data(own: Footprint, other: Footprint, claims: Sequence[Claim]) -> Iterator[Permission]:
@@ -179,10 +192,25 @@ def _of_shared_data(own: Footprint, other: Footprint, claims: Sequence[Claim]) -
             continue
         owners = [ownership.owner_of(max(mount.path, their.path, key=len), claims) for their in shared]
         effect = "; ".join(sorted({_describe_access(mount, owner, own.name, other.name) for owner in owners}))
-        if any(mount.can_replace(their.path) or their.can_replace(mount.path) for their in shared):
-            yield Permission(f"nested-mount:{other.name}:{shown_mount(mount)}", f"{ROOT}; {effect}")
+        if nesting := _describe_nesting(mount, shared, own.name, other.name):
+            yield Permission(f"nested-mount:{other.name}:{shown_mount(mount)}", f"{effect}; {nesting}")
         else:
             yield Permission(f"shared:{other.name}:{shown_mount(mount)}", effect)
+
+
+def _describe_nesting(mount: Mount, theirs: Sequence[Mount], name: str, other: str) -> str:
+    """Return what a link could do if one deployment's mount is inside a writable one of the other; else "".
+
+    That is not ROOT for either: one can only make the link, and only the other gets its target.
+    """
+    for their in theirs:
+        for writer, outer, reader, inner in ((name, mount, other, their), (other, their, name, mount)):
+            if outer.can_replace(inner.path):
+                return (
+                    f"{writer} can replace {inner.path} with a link that gives {reader} the node's files, so together "
+                    f"they could control the node; to avoid this, mount {outer.path} in both"
+                )
+    return ""
 
 
 def _describe_access(mount: Mount, owner: Claim, name: str, other: str) -> str:
