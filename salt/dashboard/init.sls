@@ -39,6 +39,7 @@ dashboard.settings:
           'drill': {'every': omega.backup.drill.every},
         },
         'backup_node': omega.backup.node,
+        'dashboard': {'tiles': dashboard.tiles},
         'formula': {'remote': omega.formula.remote != ''},
         'ingress': {'address': ingress.address, 'domain': ingress.domain, 'dashboard': ingress.dashboard},
         'monitoring': {'receivers': receivers | select | list != [], 'history': monitoring.history},

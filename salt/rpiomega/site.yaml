@@ -117,6 +117,8 @@ site:
     dashboard: private
     private_networks: []
     image: traefik:v3.7.20
+  dashboard:
+    tiles: {}
   replication:
     size: ''
     interval: 60

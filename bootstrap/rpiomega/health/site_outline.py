@@ -5,7 +5,7 @@ rejects a setting that the outline lacks. The names are those of `Site`.
 """
 
 import json
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
 from typing import TYPE_CHECKING, Optional, Union
 
@@ -48,6 +48,18 @@ class BackupOutline:
 
 
 @dataclass(frozen=True)
+class TileOutline:
+    name: str = ""
+    url: str = ""
+    hidden: bool = False
+
+
+@dataclass(frozen=True)
+class DashboardOutline:
+    tiles: dict[str, TileOutline] = field(default_factory=dict)
+
+
+@dataclass(frozen=True)
 class FormulaOutline:
     remote: bool  # whether there is one: the file is readable for all users
 
@@ -84,6 +96,7 @@ class SiteOutline(Roles[NodeOutline]):
     monitoring_node: str
     monitoring_deputy: str
     swarm: SwarmOutline
+    dashboard: DashboardOutline = field(default_factory=DashboardOutline)
 
     @property
     def history_node(self) -> str:

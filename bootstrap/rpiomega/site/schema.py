@@ -17,6 +17,7 @@ from rpiomega.roles import Roles
 from rpiomega.site.apps import ListedApp
 from rpiomega.site.backup import Backup
 from rpiomega.site.board import Network, SiteNode, System, Users
+from rpiomega.site.dashboard import Dashboard
 from rpiomega.site.firewall import Firewall
 from rpiomega.site.ingress import Ingress
 from rpiomega.site.maintenance import Cache, JournalSection, Replication, Time, Updates, Upgrades
@@ -48,6 +49,7 @@ class Site(Section, Roles[SiteNode]):
     formula: Formula = Formula()
     swarm: Swarm = Swarm()
     ingress: Ingress = Ingress()
+    dashboard: Dashboard = Dashboard()
     replication: Replication = Replication()
     monitoring: Monitoring = Monitoring()
     sources: Sources = Sources()

@@ -133,6 +133,13 @@ Url = _string(
     "example: http://HOST:PORT/; put apt credentials in /etc/apt/auth.conf.d on each node",
     sensitive=True,
 )
+Link = _string(
+    r"|https?://[A-Za-z0-9._-]+(:\d{1,5})?([/?#]\S*)?",
+    "an HTTP(S) URL without credentials",
+    "example: http://192.168.1.1/",
+    sensitive=True,
+)
+TileKey = _string(r"[a-z0-9][a-z0-9._-]*", "the name of an app or a route", "use lowercase letters, digits, . _ and -")
 Folder = _string(
     r"|(/[A-Za-z0-9._@+-]+)+", "an absolute directory path", "start with a slash and omit the trailing slash"
 )

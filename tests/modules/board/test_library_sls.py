@@ -15,7 +15,7 @@ from omega.apps.address.rules import NodeSettings
 from omega.board.formula import library
 from omega.health.monitoring.settings import MonitoringSettings
 from omega.system import schema
-from rpiomega.health.site_outline import SiteOutline
+from rpiomega.health.site_outline import SiteOutline, TileOutline
 
 SITE = {
     "cluster": "omega",
@@ -27,6 +27,7 @@ SITE = {
         "cloud-1": {"cloud": {"provider": "aws", "region": "eu-central-1", "type": "t4g.small", "lifetime": "2h"}},
     },
     "ingress": {"address": "10.0.0.20"},
+    "dashboard": {"tiles": {"tv": {"hidden": True}, "box": {"name": "Büro 📷: 'a' # b", "url": "http://a/#b"}}},
     "replication": {"size": "4G"},
     "monitoring": {"alerts": {"ntfy": "url"}},
 }
@@ -45,7 +46,7 @@ class Manager:
 
     def __init__(self, path, grains):
         (path / "pillar").mkdir()
-        (path / "pillar/site.sls").write_text(json.dumps({"rpiomega": SITE}))
+        (path / "pillar/site.sls").write_text(json.dumps({"rpiomega": SITE}, ensure_ascii=False))
         (path / "pillar/top.sls").write_text("base: {'*': [site]}")
         opts = formula_minion.options(path)
         opts.update(id="pi2", grains={**grains, "id": "pi2"}, autoload_dynamic_modules=False)
@@ -143,6 +144,7 @@ def test_the_programs_can_read_their_settings_and_agree_on_the_deputy(manager):
     assert list(site.nodes) == ["pi1", "pi3", "pi2", "pi4"]
     assert site.all_nodes["cloud-1"].cloud.provider == "aws"
     assert site.monitoring_deputy == "pi2"
+    assert site.dashboard.tiles == {key: TileOutline(**tile) for key, tile in SITE["dashboard"]["tiles"].items()}
     assert settings(MonitoringSettings, "monitoring.collector.settings").deputy.node == "pi1"
 
 

@@ -123,6 +123,51 @@ def test_a_new_app_counts_as_backed_up_only_once_a_backup_has_saved_it():
     assert tiles(snapshot)["notes"].details["Backup"] == "5 min ago"
 
 
+def test_the_owner_names_hides_and_adds_tiles():
+    own = {"notes": {"name": "Zettel"}, "shop": {"hidden": True}, "dns": {"url": "http://192.168.1.13:8053/"}}
+    own["router"] = {"name": "Box", "url": "http://192.168.1.1/#wifi"}
+    html = page.render(data.snapshot(dashboard={"tiles": own}), live=False)
+    assert list(data.shortcuts(html).items()) == [
+        ("Box", "http://192.168.1.1/#wifi"),
+        ("dns", "http://192.168.1.13:8053/"),
+        ("Zettel", "https://notes.local"),
+    ]
+    assert set(data.tiles(html)) == {"dns", "notes", "shop"}
+    assert "dashboard.tiles" not in html
+
+
+def test_a_hidden_app_that_is_down_is_in_the_summary_and_a_url_does_not_hide_a_failure():
+    own = {"notes": {"hidden": True}, "dns": {"url": "http://192.168.1.13:8053/"}}
+    reported = data.facts()
+    reported["pi-2"]["apps"]["notes"]["services"]["web"]["state"] = "down"
+    shown = sections(data.snapshot(reported=reported, dashboard={"tiles": own}))
+    assert "notes is down" in shown["summary"] and "notes" not in shown["shortcuts"]
+    html = page.render(data.snapshot(["pi-4"], dashboard={"tiles": own}), live=False)
+    assert data.shortcuts(html)["dns"] == "#app-dns"
+
+
+def test_a_tile_that_matches_nothing_is_named_in_the_details():
+    shown = sections(data.snapshot(dashboard={"tiles": {"ntoes": {"name": "Zettel"}}}))
+    assert "dashboard.tiles.ntoes" in shown["apps"] and "Zettel" not in shown["shortcuts"]
+
+
+def test_the_owners_text_stays_text():
+    own = {"a": {"name": "<b>{{ 1 }}</b>", "url": 'http://a/"><b>'}}
+    html = page.render(data.snapshot(dashboard={"tiles": own}), live=False)
+    assert "<b>{{" not in html and '"><b>' not in data.shortcuts(html)["&lt;b&gt;{{ 1 }}&lt;/b&gt;"]
+    assert "<b>{{ 1 }}</b>" in data.sections(html)["shortcuts"]
+
+
+@pytest.mark.parametrize("url", ["javascript:alert(1)", "data:text/html,a", "//a", " http://a", "ftp://a"])
+def test_only_an_http_url_becomes_a_link(url):
+    with pytest.raises(ValueError, match="HTTP"):
+        data.site(dashboard={"tiles": {"a": {"url": url}}})
+    snapshot = data.snapshot()
+    unchecked = site_outline.DashboardOutline({"a": site_outline.TileOutline(url=url)})
+    snapshot.cluster.site = snapshot.cluster.site.model_copy(update={"dashboard": unchecked})
+    assert "a" not in data.shortcuts(page.render(snapshot, live=False))
+
+
 def test_each_name_of_an_app_has_an_icon():
     snapshot = data.snapshot()
     snapshot.cluster.services["notes"].urls.append("https://wiki.local/start")

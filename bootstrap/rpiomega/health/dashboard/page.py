@@ -114,6 +114,7 @@ def render(snapshot: DashboardSnapshot, live: bool, host: str = "") -> str:
     causes = [cause for cause, _ in groups]
     offline = [finding.node for finding in findings if finding.check == "unreachable"]
     tiles = apps.tiles(cluster)
+    by_app = {tile.name: shortcuts.of_tile(tile, cluster.site.ingress.domain, host) for tile in tiles}
     nodes = [_node_row(snapshot, name) for name in cluster.site.all_nodes]
     measured = {name for node in nodes for name, gauge in node.current.items() if gauge.value is not None}
     backed_up = cluster.site.backed_up if cluster.site.backup.enabled else []
@@ -124,9 +125,9 @@ def render(snapshot: DashboardSnapshot, live: bool, host: str = "") -> str:
         cluster=cluster,
         summary=summarize(cluster, causes, offline, tiles),
         tiles=tiles,
-        # If no manager knows the URLs, the icons at least show which apps still run.
-        home_tiles=[tile for tile in tiles if tile.urls or not (cluster.reporting_manager or cluster.last_known)],
-        shortcuts={tile.name: shortcuts.of_tile(tile, cluster.site.ingress.domain, host) for tile in tiles},
+        shortcuts=by_app,
+        home_icons=shortcuts.home_screen(cluster, tiles, by_app),
+        unused_settings=shortcuts.unused_settings(cluster, by_app),
         findings=groups,
         events=timeline.entries(snapshot),
         event_days=timeline.DAYS,
