@@ -1,6 +1,7 @@
 """Runs on a node of `app_site`, in place of Salt: `python3 sealed_node.py FUNCTION [APP]` prints a result as JSON."""
 
 import json
+import shutil
 import sys
 import time
 
@@ -24,6 +25,7 @@ def back_up():
 
 
 def drill():
+    shutil.rmtree(BackupDirs().requests, ignore_errors=True)  # of first backups: this node has no settings for them
     return Drill(REPOSITORY, BackupDirs(), docker.from_env()).run()
 
 

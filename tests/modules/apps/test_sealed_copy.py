@@ -151,3 +151,29 @@ def test_a_drill_fails_for_an_intact_backup_on_which_the_app_does_not_start(site
     call(site, "back_up")
     assert [check["name"] for check in call(site, "drill")["checks"] if not check["ok"]] == ["app:shop"]
     assert leftovers(site) == []
+
+
+def test_a_drill_starts_a_proxy_with_the_copy_of_its_upstream(site):
+    """Both apps have a private service `db`. The proxy ends unless it gets the backup's file from the wiki."""
+    fetch = "python3 -c 'import urllib.request as r; print(r.urlopen(\"http://{}/item\").read().decode())'"
+    with Project(site, "wiki") as wiki, Project(site, "proxy") as proxy:
+        for app in (wiki, proxy):
+            settings = {"volumes": ["data:/data", *PYTHON], "stop_signal": "SIGKILL", "expose": [80]}
+            own = f"until [ $({fetch.format('db')}) = {app.name} ]; do sleep 0.2; done"
+            upstream = f"[ $({fetch.format('wiki-main-1')}) = wiki ] || exit 3" if app is proxy else ":"
+            app.compose["networks"] = {"front": {"name": "front", "external": app is proxy}}
+            app.compose["services"] = {
+                "db": app.service(f"[ -e /data/item ] || echo {app.name} > /data/item; {SERVE.format(80)}", **settings),
+                "main": app.service(
+                    f"{upstream}; {own}; {SERVE.format(80)}", networks=["default", "front"], **settings
+                ),
+            }
+            for service in app.compose["services"].values():
+                del service["network_mode"]
+            app.deploy("--yes")
+        call(site, "back_up")
+        wiki.run("echo live > /data/item")
+        checks = {check["name"]: check for check in call(site, "drill")["checks"]}
+    assert (checks["app:wiki"]["message"], checks["app:proxy"]["message"]) == ("", "")
+    assert "with copies of wiki" in checks["app:proxy"]["note"]
+    assert leftovers(site) == []

@@ -1,8 +1,15 @@
-"""The drill's check of an app: a sealed copy starts from its latest backup, and is removed again."""
+"""
+The drill's check of an app: a sealed copy starts from its latest backup, and is removed again.
+
+Each app is first tried alone, because few nodes have the memory to run all apps of a proxy's network twice. One that
+fails is tried again with the copies of its `neighbours` that have started, so it takes no setting to find their order.
+"""
 
 from __future__ import annotations
 
+import contextlib
 import time
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
@@ -10,8 +17,8 @@ from omega.apps.model import naming
 from omega.apps.model.version import AppVersion
 from omega.apps.run import runtime
 from omega.apps.run.runtime import App
-from omega.apps.sealed import copies, definition
-from omega.backup.restore import app_data
+from omega.apps.sealed import copies, definition, resources
+from omega.backup.restore import app_data, neighbours
 from omega.backup.restore.app_copy import AppCopy
 from omega.backup.settings import BackupDirs
 from omega.repository import catalog
@@ -39,51 +46,109 @@ def describe_backup(created: float, now: float) -> str:
     return time.strftime(form, time.localtime(created))
 
 
+class _NotStarted(RestoreError):
+    """A copy was restored, but did not start."""
+
+
 @dataclass
 class AppDrill:
     """
     Checks apps, one at a time. The caller holds the `run_lock`.
 
     :param snapshots: the latest of each group, each with its `history.source`
+    :param apps: the `local_apps`
     :ivar verified: `AppCopy.verified` of all copies
     """
 
     snapshots: list[dict[str, Any]]
     client: DockerClient
     dirs: BackupDirs
+    apps: Sequence[AppVersion] = ()
     verified: set[str] = field(default_factory=set)
+    # {app: the apps that have run for its check, with itself}, in the order of their successes
+    _started: dict[str, list[AppVersion]] = field(default_factory=dict, init=False)
+    # {app that may start with more neighbours: those that its last check was offered}
+    _failed: dict[str, list[str]] = field(default_factory=dict, init=False)
+
+    def schedule(self) -> Iterator[AppVersion]:
+        """Yield the apps to `check`: each once, and one that has failed again when more of its neighbours start."""
+        yield from self.apps
+        while again := next(filter(self._has_new_neighbours, self.apps), None):
+            yield again
+        for app in self._failed:
+            _record_failure(app)
 
     def check(self, version: AppVersion) -> str:
         """Return a sentence: that the app has started, or why it was not tried. Raise Failure if it did not start."""
+        app = version.name
+        offered = [] if self._failed.pop(app, None) is None else self._started_neighbours(version)
         try:
-            outcome = self._start(version)
+            outcome = self._start(version, offered)
         except Refused as refusal:
-            return f"{version.name} was not started: {refusal.message}"
-        except Failure:
-            events.record(f"{version.name} did not start from its backup", "error")
+            return f"{app} was not started: {refusal.message}"
+        except Failure as error:
+            if isinstance(error, _NotStarted) and neighbours.of(version, self.apps):
+                self._failed[app] = offered
+            else:
+                _record_failure(app)
             raise
         events.record(outcome)
         return outcome
 
-    def _start(self, version: AppVersion) -> str:
+    def _started_neighbours(self, version: AppVersion) -> list[str]:
+        return [other.name for other in neighbours.of(version, self.apps) if other.name in self._started]
+
+    def _has_new_neighbours(self, version: AppVersion) -> bool:
+        return version.name in self._failed and self._failed[version.name] != self._started_neighbours(version)
+
+    def _start(self, version: AppVersion, offered: list[str]) -> str:
+        """Start an app after those of the `offered` neighbours that fit, and return the outcome."""
         app = version.name
         planned = self._plan(version)
         backup = describe_backup(catalog.time_of(planned.data[0].snapshot), time.time())
-        with copies.created(naming.DRILL_PREFIX + app) as copy:
-            sealed = planned.restore(copy, self.client, self.dirs)
-            self.verified |= planned.verified
-            try:
-                copies.start(version, sealed, START_TIMEOUT)
-            except Refused:
-                raise
-            except Failure as error:
-                if planned.too_large:  # Immich, for example, insists on writing to its library
-                    cause = f"{planned.too_large[0]} is too large to restore, and with it read-only: {error.message}"
-                    raise Refused("no_space", cause) from error
-                cause = "; ".join([f"did not start from {backup}: {error.message}", *planned.caveats])
-                hint = f'`rpiomega try {app}` shows why; if it cannot start sealed, add the label {LABEL}: "no"'
-                raise RestoreError("not_restored", cause, hint) from error
+        companions = self._plan_companions(planned, offered)
+        members = [member.version for member in (*companions, planned)]
+        twins = neighbours.twins(members)
+        with contextlib.ExitStack() as stack:
+            for twin in twins.values():  # a copy without services, so that whatever removes a copy removes it too
+                stack.enter_context(copies.created(twin))
+            for number, companion in enumerate(companions):
+                try:
+                    sealed = self._restore(stack, companion, twins, members[:number])
+                    copies.start(companion.version, sealed, START_TIMEOUT)
+                except Failure as error:
+                    cause = f"did not start alone, and then {companion.version.name} did not start: {error.message}"
+                    raise RestoreError("not_restored", cause) from error
+            sealed = self._restore(stack, planned, twins, members[:-1])
+            _start_copy(planned, sealed, backup)
+        self._started[app] = members
         return "; ".join([f"a test copy of {app} started from {backup}", *planned.caveats])
+
+    def _restore(
+        self, stack: contextlib.ExitStack, planned: AppCopy, twins: dict[str, str], running: list[AppVersion]
+    ) -> AppVersion:
+        """Create a copy that lasts as long as the `stack`, and return its version."""
+        version = planned.version
+        copy = stack.enter_context(copies.created(naming.DRILL_PREFIX + version.name))
+        sealed = planned.restore(copy, self.client, self.dirs)
+        self.verified |= planned.verified
+        return neighbours.with_idle_names(version, neighbours.connected(version, sealed, twins), self.apps, running)
+
+    def _plan_companions(self, planned: AppCopy, offered: list[str]) -> list[AppCopy]:
+        """Return the copies to start before an app's, in order. They share the memory with it, and are its caveats."""
+        chosen: dict[str, AppCopy] = {}
+        for neighbour in offered:
+            try:
+                needed = [member for member in self._started[neighbour] if member.name not in chosen]
+                more = {member.name: self._plan(member) for member in needed}
+                _share_node([planned, *chosen.values(), *more.values()])
+            except Refused as refusal:
+                planned.caveats.append(f"without {neighbour}: {refusal.message}")
+            else:
+                chosen |= more
+        if chosen:
+            planned.caveats.insert(0, f"with copies of {', '.join(sorted(chosen))}")
+        return [chosen[app] for app in self._started if app in chosen]
 
     def _plan(self, version: AppVersion) -> AppCopy:
         """Return the copy of an app. Raise Refused if a failure to start it would say nothing about its backup."""
@@ -108,3 +173,39 @@ class AppDrill:
             raise Refused("no_backup", "this node has no backup of it yet")
         run = catalog.tag(max(own, key=catalog.time_of), "run")
         return [snapshot for snapshot in self.snapshots if catalog.tag(snapshot, "run") == run]
+
+
+def _start_copy(planned: AppCopy, sealed: AppVersion, backup: str) -> None:
+    """Start a restored copy. Raise _NotStarted, or Refused if its `backup` need not be to blame."""
+    try:
+        copies.start(planned.version, sealed, START_TIMEOUT)
+    except Refused:
+        raise
+    except Failure as error:
+        if planned.too_large:  # Immich, for example, insists on writing to its library
+            cause = f"{planned.too_large[0]} is too large to restore, and with it read-only: {error.message}"
+            raise Refused("no_space", cause) from error
+        app = planned.version.name
+        cause = "; ".join([f"did not start from {backup}: {error.message}", *planned.caveats])
+        hint = f'`rpiomega try {app}` shows why; if it cannot start sealed, add the label {LABEL}: "no"'
+        raise _NotStarted("not_restored", cause, hint) from error
+
+
+def _share_node(plans: Sequence[AppCopy]) -> None:
+    """Divide the spare memory among copies that run at once. If they do not fit, change nothing, and raise Refused."""
+    size = sum(plan.size for plan in plans)
+    if size >= min(MAX_SIZE, resources.spare_space()):
+        raise Refused("no_space", f"the copies would need {units.size(size)} of disk space")
+    services: dict[str, Any] = {}
+    used: dict[str, int] = {}
+    for plan in plans:
+        app = plan.version.name
+        services |= {f"{app}/{name}": service for name, service in plan.version.services.items()}
+        used |= {f"{app}/{name}": amount for name, amount in resources.used_memory(app).items()}
+    limits = resources.memory_limits(AppVersion({"services": services}), used, resources.available_memory())
+    for plan in plans:
+        plan.memory = {name: limits[f"{plan.version.name}/{name}"] for name in plan.version.services}
+
+
+def _record_failure(app: str) -> None:
+    events.record(f"{app} did not start from its backup", "error")

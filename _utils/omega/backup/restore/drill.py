@@ -105,9 +105,11 @@ class Drill:
         if self.client is None or not self._latest:
             return set()
         snapshots = [{**snapshot, "source": self.repository} for snapshot in self._latest.values()]
-        apps = app_drill.AppDrill(snapshots, self.client, self.dirs)
-        for version in app_drill.local_apps():
-            self._check(f"app:{version.name}", functools.partial(apps.check, version))
+        apps = app_drill.AppDrill(snapshots, self.client, self.dirs, app_drill.local_apps())
+        for version in apps.schedule():
+            name = f"app:{version.name}"
+            self._checks = [entry for entry in self._checks if entry["name"] != name]  # the last attempt counts
+            self._check(name, functools.partial(apps.check, version))
         return apps.verified
 
     def _check(self, name: str, action: Callable[[], str | None]) -> None:
