@@ -137,6 +137,7 @@ LONG_FILES = {
         "_utils/omega/backup/restore/app_copy.py",
         "_utils/omega/backup/restore/app_data.py",
         "_utils/omega/backup/restore/app_drill.py",
+        "_utils/omega/backup/restore/neighbours.py",
         "_utils/omega/cluster/secrets/backup.py",
         "bootstrap/*/backup/runs.py",
         "bootstrap/*/trial.py",

@@ -14,7 +14,7 @@ from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Remote, SshError
 from rpiomega.site import SiteNode
 
-TIMEOUT = 600.0  # seconds; a slow board needs two minutes each to stop its services and to boot
+TIMEOUT = 900.0  # seconds: Docker may take 11 minutes to stop (salt/docker/service.sls), and a slow board two to boot
 PAUSE = 1.0
 # The boot ID and the start time of process 1. Both are needed: a container shares its host's boot ID, and on a board
 # process 1 has the same start time after each boot.

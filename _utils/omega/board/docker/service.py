@@ -9,7 +9,7 @@ from omega.system import systemctl
 from omega.system.errors import Failure
 
 UNIT = "docker.service"
-TIMEOUT = 180
+TIMEOUT = 900  # seconds; Docker may take 11 minutes to stop: see salt/docker/service.sls
 
 
 class DockerUnit:

@@ -38,7 +38,7 @@ from omega.system import (
 from omega.system.errors import Failure
 from omega.system.schema import Name
 
-DOCKER_TIMEOUT = 600.0  # seconds; Docker stops and starts its containers with it
+DOCKER_TIMEOUT = 900.0  # seconds; Docker stops and starts its containers with it
 OWN_KEYS = "rpiomega/"  # omega.cluster.consul.policies.PREFIX
 DOCKER_HINT = "see `journalctl -u docker` on the node"
 

@@ -84,7 +84,11 @@ class Grants:
         listed = {key: effect for key, effect in listed.items() if is_root(effect) or key not in harmless}
         if not listed:
             return Confirmation()
-        lines = [f"{self.name} wants more than its own folder and containers:", *self._describe(listed, draft)]
+        if replace(self, allowed=())._compare(draft).missing:
+            heading = f"{self.name} wants more than its own folder and containers:"
+        else:
+            heading = f"{self.name} keeps its permissions:"
+        lines = [heading, *self._describe(listed, draft)]
         return self._question({key: effect for key, effect in listed.items() if key in comparison.missing}, lines)
 
     def granting(self, draft: DeploymentRecord) -> Grants:
