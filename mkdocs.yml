@@ -41,6 +41,7 @@ nav:
       - how-to/dns-dhcp.md
       - how-to/apps.md
       - how-to/updates.md
+      - how-to/jobs.md
       - how-to/popular-apps.md
       - how-to/files.md
       - how-to/site-folder.md

@@ -45,7 +45,7 @@ SYNONYMS = {
     "notification": ["alert"],
     "notifications": ["alert"],
     "hot": ["temperature"],
-    "cron": ["nightly job"],
+    "cron": ["scheduled job"],
     "forgot": ["lost"],
     **dict.fromkeys(["photos", "films", "movies", "music"], ["library", "media"]),
     "delete": ["remove"],

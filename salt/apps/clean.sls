@@ -31,6 +31,25 @@ apps.clean.autostart:
       - /etc/systemd/system/docker.service.wants/rpiomega-autostart.service
       - /etc/systemd/system/rpiomega-autostart.service
 
+{#- A pattern that matches no unit is no error. #}
+{% if salt['file.file_exists']('/etc/systemd/system/rpiomega-job@.service') %}
+apps.clean.jobs:
+  service.dead:
+    - names: [rpiomega-jobs.path, rpiomega-jobs.service]
+  cmd.run:
+    - name: systemctl stop 'rpiomega-job@*.timer' 'rpiomega-job@*.service' && rm -f /run/systemd/system/rpiomega-job@*
+    - require:
+      - service: apps.clean.jobs
+  file.absent:
+    - require:
+      - cmd: apps.clean.jobs
+    - names:
+      - /run/rpiomega/apps.jobs
+      - /etc/systemd/system/rpiomega-jobs.path
+      - /etc/systemd/system/rpiomega-jobs.service
+      - /etc/systemd/system/rpiomega-job@.service
+{% endif %}
+
 apps.clean.sealed:
   service.dead:
     - names: [rpiomega-sealed.path, rpiomega-sealed.service]

@@ -11,6 +11,7 @@ include:
   - apps.first_release
   - apps.haproxy
   - apps.image
+  - apps.jobs
   - apps.requirements
   - apps.releases
   - rpiomega.library
@@ -84,7 +85,7 @@ apps.sealed:
 
 {#- One target for all timers and paths. It stops with any of them, so the next apply starts that one again. #}
 {% set triggers = [
-    'addresses.path', 'requirements.path', 'releases.path', 'sealed.path',
+    'addresses.path', 'jobs.path', 'requirements.path', 'releases.path', 'sealed.path',
     'boot-event.timer', 'checkpoint-expiry.timer', 'supervisor-image.timer', 'update-check.timer'] %}
 apps.target:
   file.managed:
@@ -111,6 +112,7 @@ apps.target:
       - file: apps.checkpoint-expiry
       - file: apps.image
       - file: apps.image.timer
+      - file: apps.jobs
       - file: apps.requirements
       - file: apps.releases
       - file: apps.sealed

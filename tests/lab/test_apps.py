@@ -193,6 +193,53 @@ def test_a_job_runs_once_despite_a_reboot_and_a_maintenance(cluster, project):
     cluster.wait("the node's other services, such as Traefik", lambda: findings(cluster) == [])
 
 
+SCHEDULED = """
+services:
+  web: {<<: *idle, volumes: ["data:/data"]}
+  tool: {<<: *base, command: sh -c "exit 3", profiles: [tools]}
+volumes: {data: {}}
+x-jobs:
+  tick: {schedule: "* * * * *", exec: web, command: [sh, -c, "date +%H:%M >> /data/ticks"]}
+  broken: {schedule: "@yearly", run: tool}
+"""
+
+
+def test_a_scheduled_job_runs_once_a_minute_on_the_apps_node_after_a_move_and_a_boot(cluster, project):
+    def ticks():
+        return app.run("web", "cat /data/ticks 2>&- || true").split()
+
+    def await_tick():
+        before = len(ticks())
+        cluster.wait("the job to run", lambda: len(ticks()) > before)
+
+    def nodes_with_timer():
+        script = "systemctl list-units --plain --no-legend 'rpiomega-job@cron.tick.timer'"
+        return [node for node in (NODE, OTHER) if cluster.on(node, script)]
+
+    app = project("cron").write(SCHEDULED)
+    app.must_deploy()
+    cluster.wait_for_first_backups("cron")
+    await_tick()
+    assert nodes_with_timer() == [NODE]
+    assert "ticks" not in cluster.on(NODE, "systemctl cat rpiomega-job@cron.tick.timer rpiomega-job@cron.tick.service")
+
+    cluster.must("move", "cron", "--to", OTHER, "--yes")
+    await_tick()
+    assert nodes_with_timer() == [OTHER]
+
+    reboot(cluster.lab, OTHER)  # only the supervisor asks for the timers now
+    app.wait_running()
+    await_tick()
+    minutes = ticks()
+    assert len(minutes) == len(set(minutes))
+    cluster.wait("the job's result", lambda: app.row()["jobs"]["tick"]["state"] == "succeeded")
+
+    assert cluster.rpiomega("run", "cron", "broken").returncode == 3
+    assert len(findings(cluster, "job")) == 1
+    cluster.must("rm", "cron", "--volumes", "--yes")
+    cluster.wait("the timer to go", lambda: nodes_with_timer() == [])
+
+
 def test_system_paths_return_after_a_reboot_and_none_becomes_a_directory(cluster, project):
     """/run/late.sock stands for a socket or device that appears after dockerd has started."""
     cluster.on(NODE, "touch /run/late.sock")

@@ -7,8 +7,9 @@ from collections.abc import Sequence
 
 from omega.apps.model import naming
 from omega.apps.records import in_progress
-from omega.apps.run.control import await_unpaused, check_requirements
+from omega.apps.run.control import await_unpaused, check_requirements, read_state
 from omega.cluster.services.service_list import Task
+from omega.system import layout
 from omega.system.process import last_line
 from rpiomega.apps.control import locked_app
 from rpiomega.apps.overview import SwarmOverview, read_swarm
@@ -17,6 +18,7 @@ from rpiomega.remote.node import Node
 from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import Remote, shell
 
+JOB_RUNNER = ("python3", "-IB", f"{layout.LIBRARY}/omega/run.py", "omega.apps.run.job_runner")
 _CONTAINER = re.compile(r"^(\w[\w.-]*) ([a-z]+)$", re.MULTILINE)  # its name and state
 
 
@@ -61,12 +63,24 @@ def execute(
 
 
 def run(session: Session, app: str, service: str, command: Sequence[str], user: str | None, terminal: bool) -> int:
-    """Run a command in a new container of an app's service, like `execute`. It starts no other service."""
+    """Run a command in a new container of an app's service, like `execute`. It starts no other service.
+
+    Without a command and a user, `service` may be a scheduled job, which then runs as its timer would run it.
+    """
     swarm = read_swarm(session)
-    _require_service(swarm, app, service)
+    may_be_job = app in swarm.apps and not command and not user
+    if not may_be_job:
+        _require_service(swarm, app, service)
     with locked_app(session, swarm, app, in_progress.DEFAULT_TIMEOUT, shared=True) as node_name:
         node = session.node(node_name)
         remote = node.remote
+        jobs = _jobs_of(node, app) if may_be_job else []
+        if service in jobs:
+            return _attach(remote, [*JOB_RUNNER, f"{app}.{service}", "--now"], terminal)
+        if jobs and service not in swarm.apps[app].app_services:
+            names = ", ".join(dict.fromkeys([*jobs, *swarm.apps[app].app_services]))
+            raise BadInput(f"{app} has no job or service {service}", f"choose one of {names}")
+        _require_service(swarm, app, service)
         with about_node(remote.name):
             node.invoke(check_requirements, app)
         compose = ["docker", "compose", "--ansi=never", "--file", naming.running_file_of(app)]
@@ -76,6 +90,12 @@ def run(session: Session, app: str, service: str, command: Sequence[str], user: 
         if user:
             compose.append(f"--user={user}")
         return _attach(remote, [*compose, service, *command], terminal)
+
+
+def _jobs_of(node: Node, app: str) -> list[str]:
+    with about_node(node.remote.name):
+        state = node.query(read_state, app)
+    return list(state.jobs) if state else []
 
 
 def choose_task(swarm: SwarmOverview, name: str, node: str | None = None) -> tuple[str, Task]:

@@ -10,13 +10,16 @@ from dataclasses import dataclass
 
 from omega.apps.model import naming
 from omega.apps.model.state import DOWN
+from omega.apps.run.control import read_state
+from omega.apps.run.jobs import log_file
 from omega.cluster.services.service_list import ServiceDetails
 from omega.system.polling import until
 from rpiomega.apps import ps
 from rpiomega.apps.overview import SwarmOverview, read_swarm_or_nodes, read_swarm_with_new_apps
-from rpiomega.errors import Refused
+from rpiomega.errors import BadInput, Refused, about_node
 from rpiomega.output import report
 from rpiomega.remote import boundary
+from rpiomega.remote.node import Node
 from rpiomega.remote.session import Session
 from rpiomega.remote.ssh import Remote, SshError, classify, shell
 
@@ -33,6 +36,7 @@ wait $command; code=$?
 kill $watcher 2>/dev/null
 echo
 exit $code"""
+JOB_LOG_SCRIPT = 'umask 077 && : >> "$0" && exec tail "$@" "$0"'  # a job that has not run here has no file yet
 _COLOUR = re.compile(r"(\x1b\[[0-9;]*m)")  # ECMA-48: Select Graphic Rendition
 # The last line of `docker service logs` (swarmkit, manager/logbroker/subscription.go).
 _MISSING_LOGS = re.compile(
@@ -80,6 +84,23 @@ def read(session: Session, name: str, options: Sequence[str], follow: bool) -> G
     for node in source.down:
         session.warn(f"warning: {node} is down: the logs of its tasks are missing")
     yield from _read_logs(session, swarm, source, follow)
+
+
+def read_job(session: Session, app: str, job: str, tail: int | None, follow: bool) -> Generator[bytes]:
+    """Like `read`, for the output of a scheduled job on its app's present node. Raise BadInput."""
+    swarm = read_swarm_or_nodes(session, app)
+    if app not in swarm.apps:
+        raise BadInput(f"there is no app {app}", "`rpiomega ps` lists the apps and their jobs")
+    remote = swarm.connect(session, swarm.node_of(app) or swarm.placement.app_node(app))
+    with about_node(remote.name):
+        state = Node(remote).query(read_state, app)
+    if not state or job not in state.jobs:
+        raise BadInput(f"{app} has no job {job}", f"`rpiomega ps {app}` lists its jobs")
+    options = [f"--lines={'+1' if tail is None else tail}"]
+    if follow:
+        options.append("--follow=name")
+    command = ["sh", "-c", JOB_LOG_SCRIPT, log_file(app, job), *options]
+    yield from _read_logs(session, swarm, _LogSource(f"job {job}", remote, command, [remote.name]), follow)
 
 
 def _wait_for_container(session: Session, app: str, service: str) -> None:

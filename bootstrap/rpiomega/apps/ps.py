@@ -6,13 +6,23 @@ import itertools
 import time
 from collections.abc import Iterator, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
+from dataclasses import asdict
 from typing import Any
 from urllib.parse import urlsplit
 
 from omega.agent.call import Call
 from omega.agent.step import Step
 from omega.apps.model import naming
-from omega.apps.model.state import FINISHED, NOT_STARTED, RUNNING, STOPPED, AppState, ServiceState
+from omega.apps.model.state import (
+    FINISHED,
+    JOB_RUNNING,
+    NOT_STARTED,
+    RUNNING,
+    STOPPED,
+    AppState,
+    JobResult,
+    ServiceState,
+)
 from omega.apps.records.in_progress import DeploymentProgress
 from omega.apps.run.listing import read_apps, read_pool
 from omega.apps.run.replicas import PoolState
@@ -178,7 +188,10 @@ def _app_row(swarm: SwarmOverview, name: str, node: str, on_node: dict[str, AppS
         status = app.problem or _describe_services(services, now)
     address = swarm.site.nodes[node].address if node in swarm.site.nodes else node
     ports = [port.removesuffix("/tcp") for state in services.values() for port in state.ports]
-    return _row(swarm, name) | {
+    row = _row(swarm, name)
+    if app.jobs:
+        row["jobs"] = {key: asdict(result) for key, result in app.jobs.items()}
+    return row | {
         "running": app.count_running(services),
         "desired": app.count_desired(services),
         "nodes": [node] if node else [],
@@ -268,6 +281,19 @@ def _describe_services(services: dict[str, ServiceState], now: float) -> str:
     return "; ".join(descriptions)
 
 
+def _job_cells(row: dict[str, Any], now: float) -> Iterator[str]:
+    """Yield the last result of each scheduled job of an app."""
+    for name, fields in row.get("jobs", {}).items():
+        result = JobResult(**fields)
+        text = f"job {name}: {result.state}"
+        if result.state == JOB_RUNNING:
+            yield f"{text} for {report.age(now - result.started)}"
+            continue
+        if result.ended:
+            text += f" {report.age(now - result.ended)} ago"
+        yield f"{text}: {result.error}" if result.error else text
+
+
 def table(rows: list[dict[str, Any]]) -> list[str]:
     """Return the lines of the table for the result of `read`."""
     lines: list[tuple[str, ...]] = [("NAME", "RUNNING", "NODES", "URL", "DATA", "STATUS")]
@@ -285,7 +311,7 @@ def table(rows: list[dict[str, Any]]) -> list[str]:
             nodes,
             _url_cells(row) + ports,
             [_data_cell(data, row["nodes"]) for data in row["data"]],
-            [status[:MAX_ERROR]],
+            [cell[:MAX_ERROR] for cell in (status, *_job_cells(row, time.time())) if cell],
             fillvalue="",
         )
     return report.aligned(lines)

@@ -43,9 +43,12 @@ def ps(session: Session, name: str | None, with_system: bool) -> None:
 @click.option("--tail", "-n", type=click.IntRange(0), metavar="N", help="Only the last N lines of each container.")
 @click.option("--since", metavar="TIME", help="Only lines since a time (2026-11-28T14:30:00Z) or a duration (10m).")
 @click.option("--timestamps", "-t", is_flag=True, help="Print the time of each line.")
+@click.option("--job", metavar="JOB", help="The output of one of the app's scheduled jobs.")
 @options.connection(wait=WAIT)
 @options.pass_session
-def logs(session: Session, service: str, follow: bool, tail: int | None, since: str | None, timestamps: bool) -> None:
+def logs(
+    session: Session, service: str, follow: bool, tail: int | None, since: str | None, timestamps: bool, job: str | None
+) -> None:
     """Print the logs of an app or a service.
 
     Both output streams of the containers go to standard output. Control characters other than colours are escaped.
@@ -53,8 +56,14 @@ def logs(session: Session, service: str, follow: bool, tail: int | None, since: 
     """
     given = {"tail": tail, "since": since, "timestamps": "true" if timestamps else None}
     arguments = [f"--{option}={value}" for option, value in given.items() if value is not None]
+    if job and (since or timestamps):
+        raise BadInput("--since and --timestamps are not for a job", "omit them: its log has the time of each run")
+    if job:
+        reader = log_reader.read_job(session, service, job, tail, follow)
+    else:
+        reader = log_reader.read(session, service, arguments, follow)
     colours = sys.stdout.isatty()
-    with contextlib.closing(log_reader.read(session, service, arguments, follow)) as lines:
+    with contextlib.closing(reader) as lines:
         try:
             for line in lines:
                 sys.stdout.write(log_reader.log_text(line, colours) + "\n")
@@ -85,16 +94,16 @@ def execute(
 
 @options.command()
 @click.argument("app")
-@click.argument("service")
+@click.argument("service", metavar="SERVICE|JOB")
 @click.argument("command", nargs=-1, metavar="[-- COMMAND...]")
 @click.option("--user", "-u", metavar="USER[:GROUP]", help="The user in the container.")
 @options.connection(wait=WAIT)
 @options.pass_session
 def run(session: Session, app: str, service: str, command: tuple[str, ...], user: str | None) -> None:
-    """Run a one-off container of an app's service.
+    """Run a one-off container of an app's service, or a scheduled job.
 
-    It has the service's image, data and networks, but no published ports, and is removed afterwards. The default
-    command is the service's own. Exits with the command's exit code.
+    The container has the service's image, data and networks, but no published ports, and is removed afterwards. The
+    default command is the service's own. Exits with the command's exit code.
     """
     sys.exit(containers.run(session, app, service, command, user, _has_terminal()))
 

@@ -87,6 +87,7 @@ def export(session: Session, request: ExportRequest) -> None:
         with _writer(session, request.destination) as writer:
             notes += _write(app, project, writer, running, request)
     session.say(*notes)
+    _say_crontab(session, app.record.version, request.destination)
     _say_next_steps(session, _name(app), request, is_running=bool(running) and not request.leave_stopped)
 
 
@@ -215,6 +216,14 @@ def _stop(app: DeployedApp) -> None:
 def _start(app: DeployedApp, running: list[str], timeout: int) -> None:
     app.cluster.call(app.node, control.start, _name(app), running, timeout)
     app.cluster.say(f"{_name(app)} runs again on {app.node}")
+
+
+def _say_crontab(session: Session, version: AppVersion, destination: Destination) -> None:
+    """On another host, a relative folder is in the home directory, where cron starts too."""
+    folder = destination.folder.removeprefix("~/") if destination.host else os.path.abspath(destination.folder)
+    if lines := plain_project.crontab(version, folder):
+        session.say("plain Compose runs no scheduled jobs; add these lines with `crontab -e`:")
+        session.say(*(f"  {line}" for line in lines))
 
 
 def _say_next_steps(session: Session, name: str, request: ExportRequest, is_running: bool) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import copy
 import os
 import re
+import shlex
 import sys
 import zlib
 from collections.abc import Callable, Collection, Iterator, Mapping
@@ -14,7 +15,7 @@ from urllib.parse import unquote
 
 import yaml
 
-from omega.apps.model import image_names, naming
+from omega.apps.model import image_names, jobs, naming
 from omega.apps.model.mounts import bound_directory
 from omega.apps.model.trees import Tree, outermost
 from omega.apps.model.version import AppVersion, Forward
@@ -22,6 +23,7 @@ from omega.apps.records.record_store import AppRecord, AppRoutes
 from omega.system import compose_file, files, routes, service_data
 from omega.system.service_data import within
 from rpiomega.apps.project.compose import DEFAULT_FILES, OVERRIDE_FILES
+from rpiomega.apps.project.jobs import as_written
 from rpiomega.apps.project.names import ALL_ADDRESSES
 from rpiomega.site.firewall import INGRESS_PORT
 
@@ -29,6 +31,7 @@ MAIN_FILE = "compose.yaml"
 PINS_FILE = "compose.override.yaml"
 FIRST_PORT = 8000  # of the PORT_COUNT that replace routes
 PORT_COUNT = 1000
+JOBS_PROFILE = "jobs"  # keeps `docker compose up` from starting the services that only jobs run
 LOOPBACK = "127.0.0.1"
 UNUSED = "unused"  # the directory for what no service mounts of the app's folder
 _OWN_LABELS = (naming.APP_LABEL, naming.DEFINITION_LABEL, service_data.IMAGE_LABEL)
@@ -125,6 +128,22 @@ def convert(record: AppRecord, surroundings: Surroundings) -> PlainProject:
     return _Converter(record, surroundings).convert()
 
 
+def crontab(version: AppVersion, folder: str) -> list[str]:
+    """Return the lines of a crontab that run an app's jobs under plain Compose, with its project in `folder`."""
+    lines = []
+    for name, job in version.jobs.items():
+        words = ["exec", "-T"] if job.is_exec else ["run", "--rm", "--no-deps", "-T"]
+        if job.user:
+            words.append(f"--user={job.user}")
+        command = shlex.join(["docker", "compose", *words, job.service, *job.command])
+        # Cron takes a % for a line break, and the line ends at a real one.
+        command = f"cd {shlex.quote(folder)} && {command}".replace("%", r"\%")
+        if "\n" in command:
+            command = f"SCRIPT  # job {name} has several lines: put the command from {MAIN_FILE} into a script"
+        lines += [f"{schedule} {command}" for schedule in job.schedules]
+    return lines
+
+
 def host_paths(version: AppVersion) -> dict[str, str]:
     """Return the `AppVersion.paths` outside the app's folder."""
     return {path: use for path, use in version.paths().items() if not within(path, naming.folder_of(version.name))}
@@ -154,11 +173,20 @@ class _Converter:
         self._keep_shares()
         self._convert_networks()
         self._publish_routes()
+        self._convert_jobs()
         for service in self.compose["services"].values():
             for key in ("environment", "labels", "volumes"):
                 if not service.get(key):
                     service.pop(key, None)
         return self.result
+
+    def _convert_jobs(self) -> None:
+        """Plain Compose ignores `x-jobs`, and `rpiomega deploy` finds them again."""
+        for name in self.version.on_demand:
+            del self.compose["services"][name][jobs.ON_DEMAND]
+            self.compose["services"][name]["profiles"] = [JOBS_PROFILE]
+        if self.version.jobs:
+            self.compose[jobs.KEY] = {name: as_written(job) for name, job in self.version.jobs.items()}
 
     # -- data ----------------------------------------------------------------------------------------------
 

@@ -306,6 +306,12 @@ def test_a_failed_disk_is_one_alert_without_a_workers_words(history):
     history.expect(12, ["AppNeedFailed node=pi2"], {12: []})
 
 
+def test_a_failed_job_alerts_until_it_succeeds(history):
+    history.set("pi2", "rpiomega_app_job_failed", 1, (4, 9), app="shop", app_job="cron")
+    history.set("pi4", "rpiomega_app_job_failed", 0, app="blog", app_job="cron")
+    history.expect(16, ["JobFailed node=pi2"], {16: []})
+
+
 def test_a_cloud_node_alerts_when_it_dies_but_not_while_it_is_set_up(history):
     history.outages += [("cloud", 0, 8), ("cloud", 10, 30)]
     history.expect(13, ["NodeDown node=cloud"], {7: []})

@@ -291,7 +291,7 @@ def test_compose_reads_the_names_of_the_files_from_the_env_file(project):
     assert list(project(files=files).services) == ["other"]
 
 
-@pytest.mark.parametrize("section", ["jobs", "models"])
+@pytest.mark.parametrize("section", ["tasks", "models"])
 @pytest.mark.parametrize("is_included", [False, True])
 def test_an_unknown_section_is_refused(project, section, is_included):
     text = f"{section}: {{nightly: {{model: a}}}}"

@@ -13,7 +13,7 @@ import pytest
 from omega.agent import api
 from omega.agent.board import Board
 from omega.apps.model import naming
-from omega.apps.model.state import UNHEALTHY, AppState, ServiceState
+from omega.apps.model.state import UNHEALTHY, AppState, JobResult, ServiceState
 from omega.apps.run.urls import Answer
 from omega.backup import state as backup_state
 from omega.backup import status as backup_status
@@ -225,6 +225,15 @@ def test_only_the_leader_requests_the_urls_and_an_app_has_its_own_name(manager, 
     responses = {"/nodes": nodes, "/services": [app], "/tasks": [task("shop_supervisor", "b")]}
     found = manager(responses, node="a", ingress="10.0.0.20")
     assert {series: value for series, value in found.items() if "answers" in series} == expected
+
+
+@pytest.mark.parametrize("runs_here", [True, False])
+def test_a_job_counts_as_failed_until_it_succeeds_and_only_on_the_apps_node(board, monkeypatch, tmp_path, runs_here):
+    jobs = {"a": JobResult("failed"), "b": JobResult("running", error="exit code 1"), "c": JobResult("succeeded")}
+    monkeypatch.setattr(collector.inspection, "states", lambda: {"shop": AppState(jobs=jobs)})
+    monkeypatch.setattr(collector.naming, "gate_of", lambda _: tmp_path if runs_here else tmp_path / "closed")
+    found = {labels["app_job"]: value for _, labels, value in collector.apps(board, None) if "app_job" in labels}
+    assert found == ({"a": True, "b": True, "c": False} if runs_here else {})
 
 
 @pytest.mark.parametrize(("phase", "can_alert"), [("starting", False), ("resuming", True), ("", True)])

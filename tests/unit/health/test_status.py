@@ -969,6 +969,15 @@ def test_an_unfinished_restore_is_an_error_even_if_the_owner_has_stopped_the_app
     assert (finding.severity, finding.hint) == ("error", restore["hint"])
 
 
+def test_a_failed_job_is_a_warning_and_a_skipped_one_is_none(site, facts):
+    with_database(facts, app_services=["web"], pins=[PIN])
+    jobs = {"dump": {"state": "failed", "error": "exit code 3"}, "scan": {"state": "skipped", "error": "stopped"}}
+    facts["w"]["apps"] = {"shop_db": {"services": {"web": {"state": "running"}}, "jobs": jobs}}
+    (finding,) = evaluate.evaluate(evaluate_facts(site, facts)[0])
+    assert (finding.node, finding.check, finding.severity) == ("w", "job", "warning")
+    assert finding.hint.endswith("rpiomega run shop_db dump")
+
+
 COPY = {"version": "1", "services": {"web": {"state": "running"}}}
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from omega.system.schema import Name
+from omega.system.schema import Name, Timestamp
 
 RUNNING = "running"
 STARTING = "starting"
@@ -16,6 +16,31 @@ RESTARTING = "restarting"
 DOWN = "down"
 FAILING = (UNHEALTHY, RESTARTING, DOWN)
 NOT_STARTED = "not started"  # the error of a service that is DOWN without having run
+JOB_NOT_RUN = "not run yet"
+JOB_RUNNING = "running"
+JOB_SUCCEEDED = "succeeded"
+JOB_FAILED = "failed"
+JOB_SKIPPED = "skipped"  # the owner has stopped what it needs
+
+
+@dataclass(frozen=True)
+class JobResult:
+    """
+    The last run of a scheduled job.
+
+    :param state: one of the JOB_ constants
+    :param error: why it has failed or was skipped; while it runs, why the run before has failed
+    """
+
+    state: str = JOB_NOT_RUN
+    started: Timestamp = 0.0
+    ended: Timestamp = 0.0
+    error: str = ""
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether the last run that has ended was a failure."""
+        return self.state == JOB_FAILED or (self.state == JOB_RUNNING and bool(self.error))
 
 
 @dataclass(frozen=True)
@@ -51,6 +76,7 @@ class AppState:
     :param address: as `AppVersion.address`
     :param moving_to: the target of an unfinished move from this node
     :param is_assigned: it belongs on this node, as far as the node knows; see `omega.apps.run.assignment`
+    :param jobs: the last result of each scheduled job
     """
 
     version: str = ""
@@ -68,6 +94,7 @@ class AppState:
     moving_to: Name = ""
     is_replicated: bool = False
     is_assigned: bool = False
+    jobs: dict[Name, JobResult] = field(default_factory=dict)
 
     def service(self, name: str) -> ServiceState:
         """Return the state of a service; DOWN if the node has not reported it."""
@@ -80,6 +107,11 @@ class AppState:
     def count_desired(self, services: Iterable[str]) -> int:
         """Return how many of these services are not finished jobs."""
         return sum(self.service(name).state != FINISHED for name in services)
+
+    @property
+    def failed_jobs(self) -> dict[str, JobResult]:
+        """The `jobs` whose last run has failed, also while they run again."""
+        return {name: result for name, result in self.jobs.items() if result.has_failed}
 
     @property
     def is_stopped(self) -> bool:
@@ -103,6 +135,7 @@ class DataState:
     :param stopped: the services that the owner has stopped
     :param deployed: the Unix time of the last deployment or update
     :param system_files: the `AppVersion.system_paths` that were a file, socket or device at the last start
+    :param jobs: the last run of each scheduled job
     """
 
     version: str = ""
@@ -111,6 +144,7 @@ class DataState:
     stopped: list[str] = field(default_factory=list)
     deployed: float = 0.0
     system_files: list[str] = field(default_factory=list)
+    jobs: dict[str, JobResult] = field(default_factory=dict)
 
     @property
     def is_damaged(self) -> bool:

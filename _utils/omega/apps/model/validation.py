@@ -11,7 +11,7 @@ import re
 from collections.abc import Iterator
 from typing import Any
 
-from omega.apps.model import mounts
+from omega.apps.model import jobs, mounts
 
 # One component of a path, and one word of a configuration file, which no program takes for an option.
 _NAME = re.compile(r"(?!-|\.+$)[A-Za-z0-9_.-]+")
@@ -46,6 +46,11 @@ def problems(compose: dict[str, Any]) -> Iterator[str]:
     for source, _ in mounts.sources(compose):
         if problem := _path_problem(source):
             yield f"the mounted path {source!r} {problem}"
+    for name, job in jobs.of_compose(compose).items():
+        if not jobs.NAME.fullmatch(name):
+            yield f"{jobs.KEY}: invalid key {name!r}; {_NAME_HINT}"
+        elif job.service not in compose["services"]:
+            yield f"{jobs.KEY}.{name}: the app has no service {job.service}; name another one, or enable its profile"
 
 
 def _service_problems(service: dict[str, Any]) -> Iterator[str]:

@@ -15,7 +15,8 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import asdict, dataclass, field, replace
 from typing import Annotated, Any
 
-from omega.apps.model import image_names
+from omega.apps.model import image_names, jobs
+from omega.apps.model.jobs import Job
 from omega.apps.model.naming import APP_LABEL, BESIDE_PREFIX, DEFINITION_LABEL, digest, folder_of
 from omega.system import compose_file, formats, layout, service_data
 from omega.system.schema import Matches, known_fields
@@ -125,6 +126,16 @@ class AppVersion:
     def services(self) -> dict[str, dict[str, Any]]:
         """The services by name."""
         return dict(self.compose["services"])
+
+    @property
+    def jobs(self) -> dict[str, Job]:
+        """The scheduled jobs by name. They are in `compose`, and so part of the `id`."""
+        return jobs.of_compose(self.compose)
+
+    @property
+    def on_demand(self) -> list[str]:
+        """The services that have a container only while one of the `jobs` runs them."""
+        return [name for name, service in self.services.items() if service.get(jobs.ON_DEMAND)]
 
     @property
     def images(self) -> list[str]:
@@ -387,6 +398,7 @@ class AppVersion:
         """Return what `omega.apps.run.preflight` needs. A node that is only a candidate must not see the passwords."""
         keys = ("configs", "container_name", "devices", "network_mode", "networks", "ports", "secrets", "volumes")
         compose = copy.deepcopy(self.compose)
+        compose.pop(jobs.KEY, None)
         for name, service in self.services.items():
             reduced = {key: service[key] for key in keys if key in service}
             reduced["labels"] = {key: value for key, value in service["labels"].items() if key == service_data.LABEL}

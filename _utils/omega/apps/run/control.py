@@ -113,5 +113,7 @@ def _select(app: App, version: AppVersion, services: list[str]) -> list[str]:
     for service in services:
         if service not in version.services:
             raise Failure(f"{app.name} has no service {service}", f"choose one of {', '.join(version.services)}")
+        if service in version.on_demand:
+            raise Failure(f"only a job runs the service {service}", f"rpiomega run {app.name} {service}")
     finished = app.record_finished(version)
     return services or [name for name in version.services if name not in finished]

@@ -11,7 +11,7 @@ from omega.apps.images import image_versions, tag_history
 from omega.apps.model.naming import SERVICE_LABEL
 from omega.apps.model.state import DOWN, NOT_STARTED, RUNNING, UNHEALTHY, AppState, ServiceState
 from omega.apps.model.version import AppVersion
-from omega.apps.run import assignment, docker_api, gate, journal, requirements, runtime, sockets, start_failure
+from omega.apps.run import assignment, docker_api, gate, jobs, journal, requirements, runtime, sockets, start_failure
 from omega.apps.run.runtime import App
 from omega.system import files, formats
 
@@ -78,6 +78,7 @@ def _full_state(app: App, version: AppVersion) -> AppState:
         address=version.address,
         is_replicated=bool(version.replicate),
         is_assigned=assignment.is_remembered(app.name),
+        jobs=jobs.results(app, version),
     )
     entry = journal.read(app.name)
     if entry and (unusable := journal.unusable_data(app.name)):

@@ -23,7 +23,7 @@ from omega.apps.model import naming
 from omega.apps.model.state import FAILING, FINISHED, NOT_STARTED
 from omega.apps.model.trees import Tree, common
 from omega.apps.model.version import AppVersion
-from omega.apps.run import gate, journal, logs, ports, readiness
+from omega.apps.run import gate, jobs, journal, logs, ports, readiness
 from omega.apps.run.journal import KEEPING, RESUMING, RETURNING, SAVING, SETTING_ASIDE, STARTING, ReleaseJournal
 from omega.apps.run.runtime import BACKUP_LOCK, App
 from omega.apps.run.startup import Startup, StillStarting, WaitPolicy
@@ -290,6 +290,7 @@ def roll_back(previous: AppVersion, stopped: list[str], timeout: float, checkpoi
     """Undo an `activate` after a later check has failed, and describe the outcome. See `Activation`."""
     app = App(previous.name)
     with app.locked():
+        jobs.end_all(app, "the app was rolled back")
         entry = ReleaseJournal(RESUMING, previous, app.installed() or previous, timeout, stopped=stopped)
         if checkpoint:
             saved = store.find(app, checkpoint)
@@ -356,6 +357,7 @@ def _activate_first(app: App, previous: AppVersion | None, version: AppVersion, 
     """Start a version that has nothing to return to. `previous` has never worked."""
     journal.close(app.name)
     try:
+        jobs.end_all(app, "the app was deployed")
         _switch(app, previous, version, _install_files(app, version))
         app.update_data_state(stopped=[])
         Startup(app, version, WaitPolicy(timeout)).run()
@@ -421,6 +423,7 @@ def uninstall(name: str) -> None:
 def _begin(app: App, entry: ReleaseJournal, trees: list[Tree]) -> None:
     """Open the journal. From then on no backup of the app begins, so wait for one that is reading its data."""
     with app.locked(BACKUP_LOCK):
+        jobs.end_all(app, "the app was deployed, updated, rolled back or restored", jobs.RELEASE_GRACE)
         if trees:
             scope.require_replaceable(entry.previous, entry.version, trees)
         entry.enter(entry.phase)

@@ -36,6 +36,7 @@ from omega.apps.model.state import (
     RUNNING,
     STOPPED,
     DataState,
+    JobResult,
     ServiceState,
 )
 from omega.apps.model.version import AppVersion
@@ -43,6 +44,7 @@ from omega.apps.run import (
     container_state,
     docker_api,
     gate,
+    jobs,
     journal,
     lease,
     replicas,
@@ -211,13 +213,29 @@ class App:
 
     def update_data_state(self, **changes: Any) -> None:
         """Change fields of `data_state`, unless this node may not write the app's folder."""
-        old = self.data_state()
-        new = replace(old, **changes)
-        if (new != old or old.is_damaged) and os.path.isdir(self.folder) and not self.is_fenced():
-            files.write(f"{self.folder}/{STATE_FILE}", formats.DATA_STATE.dumps(asdict(new)), 0o600)
+        self._change_data_state(lambda old: replace(old, **changes))
+
+    def record_job(self, name: str, result: JobResult) -> None:
+        """Like `update_data_state`, for one scheduled job. The caller need not hold the app's lock."""
+        self._change_data_state(lambda old: replace(old, jobs={**old.jobs, name: result}))
+
+    def _change_data_state(self, change: Callable[[DataState], DataState]) -> None:
+        with contextlib.ExitStack() as stack:
+            if os.path.isdir(self.runtime):  # otherwise no job runs
+                lock = stack.enter_context(open(f"{self.runtime}/state.lock", "wb", opener=files.private))
+                fcntl.flock(lock, fcntl.LOCK_EX)
+            old = self.data_state()
+            new = change(old)
+            if (new != old or old.is_damaged) and os.path.isdir(self.folder) and not self.is_fenced():
+                fields = {key: value for key, value in asdict(new).items() if value or key != "jobs"}
+                files.write(f"{self.folder}/{STATE_FILE}", formats.DATA_STATE.dumps(fields), 0o600)
 
     def finished(self, version: AppVersion) -> list[str]:
-        """Return the jobs that have completed as `version` defines them: they ended by themselves, with exit code 0."""
+        """
+        Return the jobs that have completed as `version` defines them: they ended by themselves, with exit code 0.
+
+        The services that are `AppVersion.on_demand` always count, so that no start runs them.
+        """
         return self._finished(version, self.containers())[0]
 
     def record_finished(self, version: AppVersion) -> list[str]:
@@ -241,7 +259,7 @@ class App:
                 if not any(max(started, ended - STOP_TIME) < stop < ended + SHUTDOWN_SKEW for stop in stops):
                     definitions[name] = definition
         current = [name for name in services if definitions.get(name) == services[name]["labels"][DEFINITION_LABEL]]
-        return current, definitions
+        return list(dict.fromkeys([*current, *version.on_demand])), definitions
 
     # -- starting and stopping -----------------------------------------------------------------------------
 
@@ -261,6 +279,7 @@ class App:
         requirements.set_idle(self.name, not names)
         image_ids = {name: self.pull(version, version.services[name]) for name in names}
         self.await_unpaused()
+        self._remove_on_demand(version)
         try:
             if names:
                 claims.acquire(version, self.wait)
@@ -274,6 +293,15 @@ class App:
             raise AppError("mount", cause, "mount another directory of the backup disk")
         self.connect_supervisor(version)
         files.remove(self.error_file)
+        with contextlib.suppress(OSError):  # an app must start with a full /run too
+            jobs.schedule(self, version)
+
+    def _remove_on_demand(self, version: AppVersion) -> None:
+        """Remove the containers that an earlier version has started for services that now only jobs run."""
+        if not version.on_demand:
+            return
+        if started := {item["Labels"][SERVICE_LABEL] for item in self.containers()}.intersection(version.on_demand):
+            self.compose(version, "rm", "--stop", "--force", *sorted(started))
 
     def reaches_backups(self, version: AppVersion, services: Collection[str]) -> bool:
         """Return whether one of these services runs without the cover that `backup_guard` gives it."""
@@ -331,6 +359,8 @@ class App:
 
     def stop(self, version: AppVersion, only: Collection[str] = ()) -> None:
         """Stop these services; by default all, and then nothing starts them before `gate.open_gate`."""
+        with contextlib.suppress(OSError):
+            jobs.end_all(self, "the app, or one of its services, was stopped")
         with contextlib.suppress(OSError):  # a version that has filled the disk must stop too
             self.record_finished(version)
         with contextlib.suppress(OSError):
@@ -359,6 +389,7 @@ class App:
     def remove(self, version: AppVersion | None) -> None:
         """Remove all of the app from this node but its data."""
         claims.withdraw(self.name)
+        jobs.schedule(self, None)
         if version:
             self.remove_containers(version)
         for container in docker_api.containers(f"{APP_LABEL}={self.name}"):

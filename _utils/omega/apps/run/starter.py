@@ -14,7 +14,7 @@ from collections.abc import Callable
 from omega.apps.address import claims
 from omega.apps.model import naming
 from omega.apps.model.version import AppVersion
-from omega.apps.run import assignment, journal, requirements, start_failure
+from omega.apps.run import assignment, jobs, journal, requirements, start_failure
 from omega.apps.run.docker_api import AppError
 from omega.apps.run.runtime import App
 from omega.system import dockerd, files, layout, local_api
@@ -114,3 +114,4 @@ def stop_for_good(app: App, version: AppVersion) -> None:
     app.stop(version)
     requirements.set_idle(app.name, True)
     assignment.forget(app.name)
+    jobs.schedule(app, None)

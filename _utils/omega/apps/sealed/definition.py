@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from omega.apps.model import mounts, naming
+from omega.apps.model import jobs, mounts, naming
 from omega.apps.model.version import DEFAULT_CAPABILITIES, AppVersion, devices_of
 from omega.system.errors import Refused
 from omega.system.service_data import DISPOSABLE, MEMORY_FILE_SYSTEMS, bound_folder, is_system_path, within
@@ -159,6 +159,8 @@ def sealed(version: AppVersion, seal: Seal) -> AppVersion:
 def _service(version: AppVersion, name: str, seal: Seal) -> dict[str, Any]:
     original = version.services[name]
     service = {key: value for key, value in original.items() if _KEPT_KEYS.fullmatch(key) or key in _KEPT_VALUES}
+    if name in version.on_demand:  # a copy has no jobs, so nothing runs it
+        service[jobs.ON_DEMAND] = True
     service.update(_LIMITS, mem_limit=seal.memory[name], memswap_limit=seal.memory[name])
     # With a forged sender, a container could have the route's proxy answer to somebody else.
     service["cap_drop"] = sorted({*original.get("cap_drop", []), "NET_RAW"})

@@ -182,6 +182,9 @@ def apps(board: Board, settings: MonitoringSettings) -> Iterator[Sample]:
         if os.path.isdir(naming.gate_of(name)) and app.phase != journal.STARTING:
             failing = [service for service in app.services.values() if service.state in FAILING]
             yield "app_failing_services", {"app": name}, len(failing)
+        if os.path.isdir(naming.gate_of(name)):  # a standby or a former node keeps old results
+            for job, result in app.jobs.items():
+                yield "app_job_failed", {"app": name, "app_job": job}, result.has_failed
 
 
 def memory(board: Board, settings: MonitoringSettings) -> Iterator[Sample]:

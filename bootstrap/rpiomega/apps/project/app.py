@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import IO, Any
 from urllib.parse import quote
 
-from omega.apps.model import naming, validation
+from omega.apps.model import jobs, naming, validation
 from omega.apps.model.mounts import bound_directory, normalized
 from omega.apps.model.naming import APP_LABEL
 from omega.apps.model.version import ALWAYS, ONCE, UNLESS_MODIFIED, AppVersion, ProjectFile, add_volume, keep_in_folder
@@ -90,6 +90,8 @@ class _Converter:
 
     def _service(self, name: str, service: dict[str, Any]) -> dict[str, Any]:
         service = {key: value for key, value in without_extensions(service).items() if key not in HANDLED}
+        if self.project.services[name].get(jobs.ON_DEMAND):
+            service[jobs.ON_DEMAND] = True
         service.setdefault("image", f"{self.project.name}-{name.lower()}")  # until it is built
         if service.get("pull_policy") != "never" or self._may_be_built(name):
             service.pop("pull_policy", None)  # the node pulls by digest

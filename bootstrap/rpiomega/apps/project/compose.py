@@ -21,10 +21,12 @@ from typing import Any, ClassVar
 import yaml
 
 from omega.apps.model import mounts
+from omega.apps.model.jobs import KEY as JOBS_KEY
+from omega.apps.model.jobs import ON_DEMAND
 from omega.apps.records import record_store
 from omega.apps.run import replicas
 from omega.system import compose_file, process, service_data
-from rpiomega.apps.project import inputs
+from rpiomega.apps.project import inputs, jobs
 from rpiomega.apps.project.inputs import SECTIONS
 from rpiomega.errors import BadInput
 from rpiomega.site import selection
@@ -64,6 +66,7 @@ class Project:
 
     :param files: those that were named or found; the first one's directory is the base of relative paths
     :param model: with all `inputs.SECTIONS`, in the long syntax, interpolated, and without inactive profiles.
+        It has the scheduled jobs, if there are any, and the services that only they run.
         The paths of mounts, configs and secrets are absolute, or begin with ``~/``
     :param variables: the values from the env files, of PLAIN_VARIABLES, and of `shell_variables`
     :param text: of the files and the env files
@@ -187,14 +190,15 @@ def load(
 
     config = _run_config(command, environment, source)
     model = _model(config.document, source)
+    used_by_jobs = _add_jobs(model, config.document, command, environment, source)
     contents, used_by_contents = _variables_of_secrets(model, env_files, environment, source)
-    shell_variables = sorted({*config.shell_variables, *used_by_contents})
+    shell_variables = sorted({*config.shell_variables, *used_by_contents, *used_by_jobs})
     return Project(
         files=list(files),
         model=model,
         variables=_variables(env_files, _restricted(environment, shell_variables)) | contents,
         text=text,
-        notes=config.warnings,
+        notes=[*config.warnings, *_ignored_jobs(files, existing)],
         inputs=implicit_files + referenced_files,
         shell_variables=shell_variables,
         replicate=_mode(config.document, "x-replicate", REPLICATE_MODES, source),
@@ -326,12 +330,54 @@ def _model(document: dict[str, Any], source: str) -> dict[str, Any]:
         raise BadInput(f"invalid name {model['name']!r}", "choose one with --name: lower-case letters, digits, - and _")
     if not model["services"]:
         raise BadInput("no service to deploy", "add one under `services`, or select one with --profile", subject=source)
-    for service in model["services"].values():
+    for name, service in model["services"].items():
+        if awaited := service.get("depends_on", {}).keys() & (document.get(jobs.NATIVE) or {}).keys():
+            hint = "make that a service, and wait with `condition: service_completed_successfully`"
+            raise BadInput(f"service {name} depends on the job {min(awaited)}", hint, subject=source)
         remove_inactive_dependencies(service, model["services"].keys())
-        for mount in service.get("volumes", []):
-            if mount.get("source") in CLOCK_FILES:
-                mount["read_only"] = True
+        _protect_clock_files(service)
+        if service.pop(ON_DEMAND, None):
+            raise BadInput(f"{ON_DEMAND} is reserved", "give the service a profile", subject=source)
     return model
+
+
+def _protect_clock_files(service: dict[str, Any]) -> None:
+    for mount in service.get("volumes", []):
+        if mount.get("source") in CLOCK_FILES:
+            mount["read_only"] = True
+
+
+def _add_jobs(
+    model: dict[str, Any], document: dict[str, Any], command: list[str], environment: Mapping[str, str], source: str
+) -> list[str]:
+    """Add the scheduled jobs to a model. Return the private variables of the shell that their services use."""
+    shell_variables = []
+    try:
+        found = jobs.read(document)
+        services = jobs.native_services(document)
+        named = {job.service for job in found.values() if not job.is_exec}
+        if inactive := sorted(named - model["services"].keys() - services.keys()):
+            config = _run_config([*command, *inactive], environment, source)  # naming a service enables its profile
+            shell_variables = config.shell_variables
+            services |= {name: config.document["services"][name] for name in inactive}
+            for section in set(SECTIONS) - {"services"}:
+                model[section] = (config.document.get(section) or {}) | model[section]
+        for service in services.values():
+            _protect_clock_files(service)
+        jobs.add_to_model(model, found, services)
+    except BadInput as error:
+        error.subject = source
+        raise
+    return shell_variables
+
+
+def _ignored_jobs(files: Sequence[Path], referenced: Iterable[Path]) -> Iterator[str]:
+    """Yield a note for each included file with jobs. Compose takes no top-level extension from such a file."""
+    own = {path.resolve() for path in files}
+    for path in referenced:
+        is_included = path.suffix in (".yaml", ".yml") and path.resolve() not in own
+        if is_included and re.search(f"(?m)^{JOBS_KEY}:", inputs.read_file(path).decode(errors="replace")):
+            yield f"the {JOBS_KEY} of {path} will not run; move them to {files[0]}"
 
 
 def remove_inactive_dependencies(service: dict[str, Any], active: Collection[str]) -> None:

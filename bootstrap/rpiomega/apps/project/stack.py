@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from omega.apps.model import validation
+from omega.apps.model import jobs, validation
 from omega.apps.records import record_store
 from omega.system import compose_file, routes
 from rpiomega.apps.project.compose import Project, mount_problem, without_extensions
@@ -59,6 +59,8 @@ def convert(project: Project) -> Stack:
     for name, service in model["services"].items():
         stack.problems += [f"service {name}: {problem}" for problem in _problems(project, service)]
         compose["services"][name] = _service(service, model["volumes"])
+    if jobs.KEY in model:
+        stack.problems.append(f"only an app can have `{jobs.KEY}` or `jobs`; remove them, {AS_APP}")
     if ignored := {key for service in model["services"].values() for key in service.keys() & IGNORED}:
         stack.notes.append(f"Swarm ignores: {', '.join(sorted(ignored))}")
     if sum(map(len, stack.files.values())) * 3 // 4 > MAX_TOTAL_SIZE:

@@ -50,6 +50,7 @@ def _symptoms(cluster: ClusterView, name: str, service: Service) -> Iterator[Fin
         node, cause, hint = _diagnose_tasks(cluster, name, service)
         yield Finding(node, "service", "warning", f"{name} keeps restarting: {cause}", hint)
     yield from _app_services(cluster, name, service)
+    yield from _failed_jobs(cluster, name, service)
     if ServiceSymptom.NO_ANSWER in symptoms:
         yield _no_answer(cluster, name, service)
 
@@ -106,6 +107,16 @@ def _app_services(cluster: ClusterView, name: str, service: Service) -> Iterator
                 yield Finding(node.name, "app-image", "warning", f"{name}_{key} is stopped, and {state.error}", hint)
             elif state.state == STOPPED:
                 yield Finding(node.name, "stopped", "note", f"{name}_{key} is stopped", f"rpiomega start {name}")
+
+
+def _failed_jobs(cluster: ClusterView, name: str, service: Service) -> Iterator[Finding]:
+    """Yield a finding for each scheduled job of an app whose last run has failed."""
+    if not service.app_services:
+        return
+    for node in cluster.nodes_of(service):
+        for job, result in cluster.app_on(node.name, name).failed_jobs.items():
+            hint = f"rpiomega logs {name} --job {job}, then rpiomega run {name} {job}"
+            yield Finding(node.name, "job", "warning", f"the job {job} of {name} has failed: {result.error}", hint)
 
 
 def _oom_kills(cluster: ClusterView) -> Iterator[Finding]:
