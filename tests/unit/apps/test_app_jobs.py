@@ -8,6 +8,7 @@ import subprocess
 import time
 from dataclasses import asdict, replace
 from pathlib import Path
+from unittest import mock
 
 import pytest
 import yaml
@@ -20,6 +21,7 @@ from omega.apps.model.version import AppVersion
 from omega.apps.records.record_store import AppRecord
 from omega.apps.run import job_runner, job_timers, jobs, journal, starter
 from omega.apps.sealed import definition
+from omega.backup import facts as backup_facts
 from omega.system import systemctl
 from rpiomega.apps.project import app, compose, stack
 from rpiomega.apps.project import jobs as job_keys
@@ -129,6 +131,14 @@ def test_jobs_are_part_of_the_version_and_bring_their_service_with_its_settings(
 def test_an_invalid_job_is_refused_by_its_key(load, entry, key):
     with pytest.raises(BadInput, match=re.escape(key)):
         load(f"x-jobs: {{a: {{{entry}}}}}")
+
+
+def test_a_backup_finds_the_host_path_that_only_a_job_writes(load, monkeypatch):
+    project = load(BOTH)
+    project.services["tool"]["volumes"].append({"type": "bind", "source": "/srv/dumps", "target": "/out"})
+    monkeypatch.setattr(backup_facts, "installed_versions", lambda **_: [converted(project)])
+    docker = mock.MagicMock(info=lambda: {"DockerRootDir": "/var/lib/docker"})
+    assert [volume.name for volume in backup_facts.gather(docker, []).volumes] == ["/srv/dumps"]
 
 
 def test_no_job_is_dropped_in_silence(load, tmp_path):

@@ -263,6 +263,14 @@ class AppVersion:
         """Return the paths outside the app's folder that hold its data, except those below another."""
         return self.data_roots()[1:]
 
+    def host_data_of_jobs(self) -> list[str]:
+        """Return the data outside the app's folder that `on_demand` services bind. A backup finds no container."""
+        paths = set()
+        for name in self.on_demand:
+            bound = {mount["source"] for mount in self.services[name]["volumes"] if mount["type"] == "bind"}
+            paths |= {path for path, use in self.mounted_by(name).items() if path in bound and use == "data"}
+        return sorted(paths.intersection(self.host_data()))
+
     def data_roots(self) -> list[str]:
         """Return the app's folder, then its `host_data`."""
         roots = [folder_of(self.name)]
