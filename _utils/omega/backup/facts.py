@@ -148,6 +148,7 @@ def gather(
         read_only = read_only_choices(containers, versions)
         libraries = read_only_libraries(read_only, containers)
         binds = [*binds, *(path for path in libraries if not remote_reason(mounts.get(mount_point(path, mounts), "")))]
+        binds += [path for version in versions for path in version.host_data_of_jobs()]
         volumes += _bind_mounts(containers, specs.values(), binds, mounts)
     claims = real_claims(versions)
     to_probe = {*paths, *(volume_path(volume) for volume in volumes)}

@@ -237,6 +237,15 @@ def describe_changes(
             yield f"~ service {name}: {', '.join(sorted(keys - {'labels'})) or 'files or labels'}"
     for change in images.describe_changes(images.successors(old.services, new.services), known):
         yield f"~ image {change}"
+    yield from _describe_jobs(old, new)
+
+
+def _describe_jobs(old: AppVersion, new: AppVersion) -> Iterator[str]:
+    for name in sorted(old.jobs.keys() - new.jobs.keys()):
+        yield f"- job {name}"
+    for name, job in sorted(new.jobs.items()):
+        if job != old.jobs.get(name):
+            yield f"{'~' if name in old.jobs else '+'} job {name}: {', '.join(job.schedules) or 'no schedule'}"
 
 
 def _new_volumes(old: AppVersion | None, new: AppVersion) -> list[str]:

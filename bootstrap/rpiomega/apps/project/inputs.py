@@ -17,7 +17,7 @@ from omega.system import input_limits, limited_yaml, mask
 from rpiomega.errors import BadInput
 
 SECTIONS = ("services", "networks", "volumes", "configs", "secrets")
-_TOP_LEVEL_KEYS = (*SECTIONS, "include", "name", "version")
+_TOP_LEVEL_KEYS = (*SECTIONS, "include", "jobs", "name", "version")
 _ASSIGNED_OR_USED = re.compile(r"(?m)^[ \t]*(?:export[ \t]+)?(?P<assigned>[\w.-]+)[ \t]*[=:]|\$\$|\$\{?(?P<used>\w+)")
 LIMITS_HINT = "see `rpiomega help input-limits`"
 
@@ -184,8 +184,13 @@ def _require_known_sections(document: dict[Any, Any], file: Path) -> None:
 
 
 def _services(document: Any) -> dict[str, Any]:
-    section = document.get("services") if isinstance(document, dict) else None
-    return section if isinstance(section, dict) else {}
+    """Return the services, and the jobs of Compose, which have the same keys."""
+    found: dict[str, Any] = {}
+    for key in ("services", "jobs"):
+        section = document.get(key) if isinstance(document, dict) else None
+        if isinstance(section, dict):
+            found |= {f"{key}.{name}": entry for name, entry in section.items()}
+    return found
 
 
 def _references(document: Any, file: Path) -> Iterator[tuple[str, bool]]:
