@@ -1,6 +1,7 @@
 """A stand-in for an image registry, whose tags a test moves. It serves pulls (OCI Distribution Specification)."""
 
 import base64
+import collections
 import gzip
 import hashlib
 import http.server
@@ -15,6 +16,7 @@ LAYER = "application/vnd.docker.image.rootfs.diff.tar.gzip"
 TLS_HANDSHAKE = b"\x16"  # the type of its first record
 ERRORS = {
     401: {"code": "UNAUTHORIZED", "message": "authentication required"},
+    403: {"code": "DENIED", "message": "blocked"},
     404: {"code": "MANIFEST_UNKNOWN", "message": "manifest unknown"},
     429: {"code": "TOOMANYREQUESTS", "message": "too many requests"},
     503: {"code": "UNAVAILABLE", "message": "service unavailable"},
@@ -36,6 +38,7 @@ class Registry(http.server.ThreadingHTTPServer):
         self.tags = {}  # {repository: the digest of its only tag}
         self.passwords = {}  # {private repository: the password of the user "owner"}
         self.failures = {}  # {repository: the status of all its responses, a key of ERRORS}
+        self.pulls = collections.Counter()  # by repository: the successful GETs of manifests, as Docker Hub counts
         self._architecture = architecture
         files = tiny_image.root()
         self.rootfs = {"type": "layers", "diff_ids": [_digest(files)]}
@@ -80,6 +83,8 @@ class _Handler(http.server.BaseHTTPRequestHandler):
 
     def do_GET(self):
         status, content = self._response()
+        if status == 200 and "/manifests/" in self.path:
+            self.server.pulls[self.path.split("/")[-3]] += 1
         self._send_headers(status, content)
         self.wfile.write(content)
 

@@ -399,17 +399,17 @@ class SimulatedCluster(Cluster):
     def images_resolve(self, node, tags, logins):
         return self.registry
 
-    def images_pull(self, node, version):
+    def images_pull(self, node, version, outlines=None):
         node.images.update(version.images)
         return self.images_inspect(node, version.images, {})
 
     def unused_free_space(self, node, needed):
         return 0
 
-    def images_check_space(self, node, images, logins):
+    def images_check_space(self, node, images, logins, outlines=None):
         pass
 
-    def images_inspect(self, node, images, logins):
+    def images_inspect(self, node, images, logins, outlines=None):
         return {image: ImageFacts(self.declared_volumes.get(image, []), []) for image in images}
 
     def url_probe_request_all(self, node, urls, ingress, timeout):

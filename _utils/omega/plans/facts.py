@@ -10,7 +10,7 @@ from omega.apps.data import data_plans
 from omega.apps.data.model import DataPlan
 from omega.apps.images import images, unused
 from omega.apps.images.images import ImageFacts
-from omega.apps.images.registry_errors import OTHER, RegistryProblem
+from omega.apps.images.registry_errors import NOT_OFFERED, OTHER, RegistryProblem
 from omega.apps.model import image_names, permissions
 from omega.apps.model.permissions import Footprint
 from omega.apps.model.state import AppState
@@ -80,18 +80,36 @@ def manager_logins(cluster: Cluster, keys: Collection[str]) -> dict[str, Any]:
     return cluster.query(cluster.manager, images.read_logins, sorted(keys))
 
 
-def read_images(cluster: Cluster, node: str, version: AppVersion, old: AppVersion | None) -> dict[str, ImageFacts]:
+def find_missing_images(
+    cluster: Cluster, node: str, names: Collection[str], logins: dict[str, Any], optional: Collection[str]
+) -> set[str]:
+    """
+    Return the images that a node lacks, and that no registry offers. This costs none of Docker Hub's pulls.
+
+    :param optional: images that can be built instead, and so count as missing whatever their problem is
+    :raises Refused: a registry does not say whether it has an image, for example because of its rate limit
+    """
+    problems = cluster.query(node, images.find_unavailable, sorted(names), logins)
+    for image, problem in problems.items():
+        if problem.kind not in NOT_OFFERED and image not in optional:
+            raise problem.failure(image, node)
+    return set(problems)
+
+
+def read_images(
+    cluster: Cluster, node: str, version: AppVersion, old: AppVersion | None, outlines: images.Outlines = None
+) -> dict[str, ImageFacts]:
     """Pull a version's images, except in a dry run. Return their facts, and those of the images that they replace."""
     known = {}
     if old and (replaced := images.successors(old.services, version.services)):
         known = cluster.query(node, images.inspect, list(replaced), old.logins | version.logins)
     if not cluster.dry_run:
-        return known | cluster.call(node, images.pull, version)
+        return known | cluster.call(node, images.pull, version, outlines)
     try:
-        cluster.query(node, images.check_space, version.images, version.logins)
+        cluster.query(node, images.check_space, version.images, version.logins, outlines)
     except Failure as error:
         cluster.warn(f"without --dry-run this is refused: {error}")
-    return known | cluster.query(node, images.inspect, version.images, version.logins)
+    return known | cluster.query(node, images.inspect, version.images, version.logins, outlines)
 
 
 def plan_checkpoint(cluster: Cluster, node: str, version: AppVersion) -> DataPlan:

@@ -7,7 +7,7 @@ import pytest
 import tiny_registry
 from app_project import Project
 
-from omega.apps.images import images, registry, registry_errors
+from omega.apps.images import images, registry, registry_errors, repository
 from omega.backup import container_config
 from omega.system import dockerd, layout
 
@@ -128,7 +128,25 @@ def test_an_image_beside_a_build_is_pulled_if_the_node_can_run_it(site, app):
     assert is_built()
 
 
-def test_the_errors_of_the_engine_are_classified(site, app, monkeypatch):
+def test_a_dry_run_adds_no_pull_and_neither_does_an_update_without_a_new_image(site, app):
+    pulls = site.registry.pulls
+    app.deploy("--dry-run", "--node=pi1")
+    app.deploy("--node=pi1")
+    assert pulls[app.name] == 2  # for its size, and the pull itself
+
+    app.host.run(f"rm -r {repository.CACHE}")  # as a boot does
+    app.command("update")
+    app.host.run(UPDATE_CHECK)
+    assert pulls[app.name] == 2
+
+    app.publish("b")
+    app.host.run(UPDATE_CHECK)
+    app.command("update", "--dry-run")
+    app.command("update")
+    assert (app.running(), pulls[app.name]) == ("1 b", 4)
+
+
+def test_the_errors_of_the_engine_are_classified(site, app, monkeypatch, tmp_path):
     def kinds(image, stored):
         with pytest.raises(registry.RegistryError) as pull:
             registry.pull(image, stored, "", lambda _: None)
@@ -137,6 +155,7 @@ def test_the_errors_of_the_engine_are_classified(site, app, monkeypatch):
         return {problem.kind for problem in problems}
 
     monkeypatch.setattr(dockerd, "SOCKET", site.master.daemon.base_url.removeprefix("unix://"))
+    monkeypatch.setattr(repository, "CACHE", str(tmp_path))
     tag = app.main["image"]
     assert kinds(f"{tag}:typo", {}) == {registry_errors.NOT_FOUND}
     assert kinds(f"{tag}@sha256:{'0' * 64}", {}) == {registry_errors.WITHDRAWN}

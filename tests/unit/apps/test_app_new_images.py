@@ -7,7 +7,7 @@ import threading
 
 import pytest
 
-from omega.apps.images import data_paths, image_space, image_versions, images, remote_image
+from omega.apps.images import data_paths, image_space, image_versions, images, remote_image, repository
 from omega.apps.images.data_paths import ServiceImage
 from omega.apps.images.image_versions import OCI_VERSION
 from omega.apps.images.remote_image import RemoteImage
@@ -111,7 +111,8 @@ class TokenRegistry(http.server.BaseHTTPRequestHandler):
 
 
 @pytest.fixture
-def server():
+def server(monkeypatch, tmp_path):
+    monkeypatch.setattr(repository, "CACHE", str(tmp_path))
     with http.server.HTTPServer(("127.0.0.1", 0), TokenRegistry) as server:
         server.documents = {}
         threading.Thread(target=server.serve_forever, args=(0.01,)).start()
@@ -135,8 +136,27 @@ def test_an_image_is_read_for_this_architecture_and_over_http_only_where_the_eng
     image = f"{host}/team/shop@{add({'manifests': [entry('amd64'), entry('arm64')]})}"
     logins = {host: {"auth": "secret"}}
     settings = {}
-    monkeypatch.setattr(remote_image, "engine", lambda *_: {"Arch": "arm64", "RegistryConfig": settings})
+    monkeypatch.setattr(docker_api, "engine", lambda *_: {"Arch": "arm64", "RegistryConfig": settings})
     assert remote_image.read(image, logins) is None
     settings["InsecureRegistryCIDRs"] = ["127.0.0.0/8"]
     assert remote_image.read(image, logins) == RemoteImage({"Env": ["A=1"]}, ["arm64"], [7])
     assert remote_image.read(image, {}) is None
+
+
+def test_the_cache_of_manifests_is_limited_and_verified(server, monkeypatch, tmp_path):
+    monkeypatch.setattr(repository, "MAX_CACHED", 2)
+    place = repository.Repository(f"http://127.0.0.1:{server.server_port}/v2/team/shop", "secret")
+    for content in (b"1", b"2", b"3"):
+        digest = f"sha256:{hashlib.sha256(content).hexdigest()}"
+        server.documents[digest] = content
+        (tmp_path / digest).write_text("0")
+        assert place.read_manifest(digest) == int(content)
+    assert len(list(tmp_path.iterdir())) == 2
+
+
+@pytest.mark.parametrize(
+    ("steps", "expected"),
+    [([80, 0, 20, 0, 10], [40, 10, 5]), ([80, 0, 20], [0, 40, 10]), ([], [0, 0, 100]), ([2, 2, 2, 2], [0, 0, 100])],
+)
+def test_the_size_of_a_local_layer_never_counts_for_a_lower_one(steps, expected):
+    assert image_space.estimate_downloads(3, steps, 200) == expected

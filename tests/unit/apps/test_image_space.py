@@ -83,6 +83,28 @@ def test_an_unused_image_stays_if_the_new_version_needs_it(card):
     assert "v1" in card.images
 
 
+def test_an_image_that_does_not_fit_by_its_outline_is_refused(card):
+    card.free = 1000 * MB
+    outlines = {"v4": images.ImageOutline(images.ImageFacts([], []), ["layer"], [500 * MB])}
+    with pytest.raises(Refused):
+        images.check_space(["v4"], {}, outlines)
+    with pytest.raises(Refused):
+        images.pull(version_of("v4"), outlines)
+    assert "v4" not in card.images
+
+
+def test_a_pull_that_exceeds_its_outline_ends_before_the_card_is_full(card, monkeypatch):
+    def pull(app, _version, _service):
+        card.free = 90 * MB
+        app.sleep(0)
+
+    card.free = 1000 * MB
+    monkeypatch.setattr(App, "pull", pull)
+    with pytest.raises(Refused) as caught:
+        images.pull(version_of("v4"), {"v4": images.ImageOutline(images.ImageFacts([], []), ["layer"], [1])})
+    assert caught.value.kind == DISK_FULL
+
+
 def test_an_owner_can_keep_all_images(card):
     files.write(unused.KEEP_ALL, "")
     with pytest.raises(Refused):

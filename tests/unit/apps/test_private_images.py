@@ -4,7 +4,7 @@ import base64
 
 import pytest
 
-from omega.apps.images import registry, tags, unused
+from omega.apps.images import registry, repository, tags, unused
 from omega.apps.model.version import AppVersion
 from omega.apps.run import docker_api, replicas, runtime
 from omega.system import clock, layout, local_api
@@ -29,6 +29,7 @@ def is_removed(monkeypatch, tmp_path):
             return local_api.Response(200, "", {"Descriptor": {"digest": "sha256:1"}})
 
         monkeypatch.setattr(local_api, "request", request)
+        monkeypatch.setattr(repository, "places_of", lambda *_: [])
         monkeypatch.setattr(clock, "synchronised", lambda: True)
         monkeypatch.setattr(registry, "own_logins", dict)
         monkeypatch.setattr(docker_api, "image", lambda name: {"Id": name})

@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from omega.apps.images.registry_errors import DISK_FULL
 from omega.apps.images.remote_image import RemoteImage
 from omega.apps.run.docker_api import engine
-from omega.system import containerd, files, units
+from omega.system import containerd, files, job, units
 from omega.system.errors import Refused
 
 # An estimate, since manifests have no unpacked sizes: the download, and two and a half times that for its files.
 GROWTH = 3.5
 RESERVE = 200 * 10**6  # bytes that stay free
+# For a download of which only the unpacked size is known. Less than in GROWTH, as the original of an import may be for
+# another architecture.
+COMPRESSION = 2
+_HINT = "free some space there: `rpiomega top` shows what fills it"
 
 
 def require(images: list[RemoteImage], reclaimable: int = 0) -> None:
@@ -24,8 +28,7 @@ def require(images: list[RemoteImage], reclaimable: int = 0) -> None:
 
 def shortage(images: list[RemoteImage], reclaimable: int = 0) -> Refused | None:
     """Return an error (``disk_full``) unless RESERVE is free after a pull. `reclaimable`: bytes that count as free."""
-    info = engine("GET", "/info")
-    root = containerd.image_root(info) or info["DockerRootDir"]
+    root = _image_root()
     free = files.free_bytes(root) + reclaimable
     if needed(images, []) <= free:  # saves a request for each local image
         return None
@@ -35,7 +38,38 @@ def shortage(images: list[RemoteImage], reclaimable: int = 0) -> Refused | None:
         return None
     place = f"{root} on {socket.gethostname()}"
     cause = f"not enough free space for the images: {place} has {units.size(free)} of about {units.size(size)}"
-    return Refused(DISK_FULL, cause, "free some space there: `rpiomega top` shows what fills it")
+    return Refused(DISK_FULL, cause, _HINT)
+
+
+def guarding_sleep() -> Callable[[float], None]:
+    """Return a `sleep` for a pull, which cancels it (``disk_full``) once half of the RESERVE is used."""
+    root = _image_root()
+
+    def sleep(seconds: float) -> None:
+        if files.free_bytes(root) < RESERVE / 2:
+            raise Refused(DISK_FULL, f"the images: they do not fit in {root} on {socket.gethostname()}", _HINT)
+        job.sleep(seconds)
+
+    return sleep
+
+
+def _image_root() -> str:
+    info = engine("GET", "/info")
+    return str(containerd.image_root(info) or info["DockerRootDir"])
+
+
+def estimate_downloads(layers: int, steps: list[int], total: int) -> list[int]:
+    """
+    Return `RemoteImage.sizes` for a local image.
+
+    :param steps: the unpacked bytes in its history, the oldest first. An empty step may have a layer or not, so the
+        others count for the uppermost layers, which are the last to be shared
+    :param total: its bytes, in case its history is of no use
+    """
+    sizes = [size for size in steps if size > 0]
+    if not sizes or len(sizes) > layers:
+        sizes = [total]
+    return [size // COMPRESSION for size in [0] * (layers - len(sizes)) + sizes]
 
 
 def needed(images: Iterable[RemoteImage], local: Iterable[list[str]]) -> int:

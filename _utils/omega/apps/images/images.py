@@ -9,7 +9,8 @@ from dataclasses import dataclass, field
 from typing import Annotated, Any, Optional
 
 from omega.apps.images import image_space, image_versions, registry, remote_image, tags, unused
-from omega.apps.images.registry_errors import NO_PLATFORM, RegistryProblem
+from omega.apps.images.registry_errors import NO_PLATFORM, NOT_FOUND, RegistryProblem
+from omega.apps.model import image_names
 from omega.apps.model.version import AppVersion
 from omega.apps.run import docker_api
 from omega.apps.run.runtime import App
@@ -55,6 +56,18 @@ class ImageFacts:
     control_labels: dict[str, str] = field(default_factory=dict)
 
 
+@dataclass(frozen=True)
+class ImageOutline:
+    """What another machine that has an image says of it, which saves a pull. See `RemoteImage` for the lists."""
+
+    facts: ImageFacts
+    layers: list[str]
+    sizes: list[int]
+
+
+Outlines = Optional[dict[str, ImageOutline]]  # by image
+
+
 def resolve(images: list[str], logins: dict[str, Any]) -> dict[str, Resolution]:
     """Ask the registries for the digests of images, without a pull. `logins`: besides those of this node."""
     return {image: _resolve(image, logins) for image in images}
@@ -74,6 +87,35 @@ def _resolve(image: str, logins: dict[str, Any]) -> Resolution:
     return Resolution(manifest.digest)
 
 
+def find_unavailable(images: list[str], logins: dict[str, Any]) -> dict[str, RegistryProblem]:
+    """Return why this node neither has nor can pull some of these images. Only a digest is looked up."""
+    problems = {}
+    for image in images:
+        if docker_api.image(image):
+            continue
+        if not image_names.digest(image):
+            problems[image] = RegistryProblem(NOT_FOUND, "it has no digest")
+            continue
+        try:
+            registry.require_offered(image, logins)
+        except registry.RegistryError as error:
+            problems[image] = error.problem
+    return problems
+
+
+def outline(images: list[str]) -> dict[str, ImageOutline]:
+    """Return the outlines of those images that this machine has."""
+    found = {}
+    for name in images:
+        image = docker_api.image(name) or {}
+        if layers := image.get("RootFS", {}).get("Layers"):
+            history = docker_api.engine("GET", f"/images/{image['Id']}/history") or []
+            steps = [step["Size"] for step in reversed(history)]
+            sizes = image_space.estimate_downloads(len(layers), steps, image["Size"])
+            found[name] = ImageOutline(_facts(name, image["Config"]), layers, sizes)
+    return found
+
+
 def can_run(architecture: str, built_for: str) -> bool:
     """Return whether a node runs an image. Both architectures have Docker's names, such as arm64."""
     return built_for in (architecture, _ALSO_RUNS.get(architecture))
@@ -84,17 +126,19 @@ def read_logins(keys: list[str]) -> dict[str, Any]:
     return {key: login for key, login in registry.own_logins().items() if key in keys and login}
 
 
-def pull(version: AppVersion) -> dict[str, ImageFacts]:
+def pull(version: AppVersion, outlines: Outlines = None) -> dict[str, ImageFacts]:
     """Have this node's Compose validate a version, pull its images if they fit, and `inspect` them. Raise Failure."""
     app = App(version.name)
     docker_api.restore_supervisor_image()
     if not all(docker_api.image(image) for image in version.images):
-        missing = _read_missing(version.images, version.logins)
+        missing = _read_missing(version.images, version.logins, outlines or {})
         if image_space.shortage(missing):
             image_space.require(missing, _reclaimable(version.images))  # remove nothing in vain
             unused.free_space(version.images)
             image_space.require(missing)
         app.compose(version, "config", "--quiet")
+        if outlines:  # the other machine may be wrong about the sizes
+            app = App(version.name, image_space.guarding_sleep())
     for service in version.services.values():
         app.pull(version, service)
         if problem := foreign_architecture(service):
@@ -113,11 +157,11 @@ def foreign_architecture(service: dict[str, Any]) -> RegistryProblem | None:
     return RegistryProblem(NO_PLATFORM, f"it is for {built_for}, not {architecture}")
 
 
-def check_space(images: list[str], logins: dict[str, Any]) -> None:
+def check_space(images: list[str], logins: dict[str, Any], outlines: Outlines = None) -> None:
     """Raise Refused (``disk_full``) unless the images that this node lacks would fit in place of its unused ones."""
     if all(docker_api.image(image) for image in images):
         return
-    missing = _read_missing(images, logins)
+    missing = _read_missing(images, logins, outlines or {})
     if image_space.shortage(missing):
         image_space.require(missing, _reclaimable(images))
 
@@ -126,17 +170,28 @@ def _reclaimable(needed: list[str]) -> int:
     return sum(image["Size"] for image in unused.dispensable(needed))
 
 
-def _read_missing(images: list[str], logins: dict[str, Any]) -> list[remote_image.RemoteImage]:
-    """Return those of the images that this node lacks, as far as their registries describe them."""
-    found = [remote_image.read(image, logins) for image in images if not docker_api.image(image)]
-    return [image for image in found if image]
+def _read_missing(
+    images: list[str], logins: dict[str, Any], outlines: dict[str, ImageOutline]
+) -> list[remote_image.RemoteImage]:
+    """Return those of the images that this node lacks, as far as their outlines or registries describe them."""
+    found = []
+    for name in images:
+        if docker_api.image(name):
+            continue
+        if name in outlines:
+            found.append(remote_image.RemoteImage({}, outlines[name].layers, outlines[name].sizes))
+        elif remote := remote_image.read(name, logins):
+            found.append(remote)
+    return found
 
 
-def inspect(images: list[str], logins: dict[str, Any]) -> dict[str, ImageFacts]:
-    """Return the facts of those images that this node has, or can read from their registries without a pull."""
+def inspect(images: list[str], logins: dict[str, Any], outlines: Outlines = None) -> dict[str, ImageFacts]:
+    """Return the facts of those images that this node has, or that their outlines or registries describe."""
     facts = inspect_local(images)
     for name in set(images) - facts.keys():
-        if remote := remote_image.read(name, logins):
+        if outlines and name in outlines:
+            facts[name] = outlines[name].facts
+        elif remote := remote_image.read(name, logins):
             facts[name] = _facts(name, remote.config)
     return facts
 

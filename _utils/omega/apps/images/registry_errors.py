@@ -7,8 +7,10 @@ of both image stores: docker/distribution's client, containerd's resolver, and G
 
 from __future__ import annotations
 
+import http
 import re
 from dataclasses import dataclass
+from urllib.parse import urlsplit
 
 from omega.apps.model import image_names
 from omega.system.errors import Refused
@@ -16,6 +18,7 @@ from omega.system.errors import Refused
 NO_LOGIN = "no_login"
 LOGIN_REJECTED = "login_rejected"
 NO_ACCESS = "no_access"
+FORBIDDEN = "registry_forbidden"
 NOT_FOUND = "image_not_found"
 WITHDRAWN = "image_withdrawn"
 RATE_LIMIT = "rate_limit"
@@ -43,12 +46,14 @@ _PATTERNS = {
     TLS: "x509: |tls: |HTTP response to HTTPS client",
     DOWN: r"connection refused|(HTTP|status|code|:) 5\d\d\b|service unavailable",
     UNREACHABLE: r"dial tcp|no route to host|timeout|timed out|deadline exceeded|connection reset|\bEOF\b",
+    # Not for a token: ghcr.io refuses that of a private or deleted repository with 403.
+    FORBIDDEN: r"^(?!.*(authorize|token|denied)).*(HTTP 403|403 Forbidden)",
     NO_ACCESS: "requested access to the resource is denied|insufficient_scope",
     LOGIN_REJECTED: "unauthorized|(?<!permission )denied|forbidden|no basic auth|authentication required|HTTP 40[13]",
     NOT_FOUND: "manifest unknown|name unknown|not found|HTTP 404",
 }
 _LOG_IN = "run `sudo docker login {registry}` on the managers"
-_SEND_LOGIN = _LOG_IN + ", and deploy with --with-registry-auth"
+_SEND_LOGIN = _LOG_IN + ", and deploy or import with --with-registry-auth"
 # {kind: (cause, hint)}
 _TEXTS = {
     NO_LOGIN: ("it is private, or does not exist", "check its name; if it is private, " + _SEND_LOGIN),
@@ -57,6 +62,10 @@ _TEXTS = {
         _LOG_IN + "; the next `rpiomega update` or `deploy` passes it on",
     ),
     NO_ACCESS: ("it does not exist, or the login may not read it", "check its name; for another account, " + _LOG_IN),
+    FORBIDDEN: (
+        "{registry} refuses the request",
+        "a proxy, a filter or the registry may block this network; if the image is private, " + _SEND_LOGIN,
+    ),
     NOT_FOUND: (
         "{registry} does not have this name or tag",
         "look up the current name and tag in the app's documentation, set `image`, and deploy",
@@ -66,7 +75,10 @@ _TEXTS = {
         "`rpiomega update` or `rpiomega deploy --pull` takes the version that the tag names now; if the tag is gone "
         "too, or the Compose file names the digest, change `image`, and deploy",
     ),
-    RATE_LIMIT: ("the rate limit of {registry} is reached", "try again later; for a higher limit, " + _SEND_LOGIN),
+    RATE_LIMIT: (
+        "the rate limit of {registry} is reached",
+        "try again later (Docker Hub counts the pulls of the last six hours); for a higher limit, " + _SEND_LOGIN,
+    ),
     NO_PLATFORM: (
         "it is not for the architecture of {node}",
         "choose another tag, image or node; if the node can run it anyway, set `platform`",
@@ -104,6 +116,22 @@ class RegistryProblem:
         names = {"registry": image_names.registry(image), "node": node}
         message = f"image {image.partition('@')[0]}: {cause.format(**names)} ({self.detail})"
         return Refused(self.kind, message, hint.format(**names))
+
+
+def of_status(status: int, url: str, is_repository: bool) -> RegistryProblem | None:
+    """
+    Return the problem that an HTTP status stands for, unless it may mean that the image is missing or private.
+
+    :param is_repository: the URL is the repository's, and not that of a token
+    """
+    detail = f"HTTP {status} from {urlsplit(url).netloc}"
+    if status == http.HTTPStatus.TOO_MANY_REQUESTS:
+        return RegistryProblem(RATE_LIMIT, detail)
+    if status == http.HTTPStatus.FORBIDDEN and is_repository:
+        return RegistryProblem(FORBIDDEN, detail)
+    if status >= http.HTTPStatus.INTERNAL_SERVER_ERROR:
+        return RegistryProblem(DOWN, detail)
+    return None
 
 
 def classify(error: str, image: str, has_login: bool) -> RegistryProblem:
