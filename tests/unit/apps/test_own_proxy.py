@@ -149,6 +149,71 @@ def test_swag(line, expected):
     assert taken_over("lscr.io/linuxserver/swag", files)["x-ingress"] == expected
 
 
+PRIVATE = "allow 192.168.0.0/16; allow 10.0.0.0/8; allow 172.16.0.0/12; deny all;"
+TO_BLOG = "proxy_pass http://blog:8000;"
+ADDS_SLASH = "location /blog { return 301 $scheme://$host/blog/; }"
+OWN_SITE = r"""root /www; location / { try_files $uri /index.php; } location ~ /\.ht { deny all; }
+    location ~ ^(.+\.php)(.*)$ { if (!-f $document_root$fastcgi_script_name) { return 404; } fastcgi_pass php:9000; }"""
+
+
+@pytest.mark.parametrize(
+    ("in_server", "in_location", "expected"),
+    [
+        ("", "if ($http_user_agent ~ TV) { add_header A b; }", OPEN),
+        ("", "if ($http_user_agent ~ TV) { add_header A b; return 403; }", NO_NAME),
+        ("", "if ($http_x_key != 1) { set $app nothing; }", NO_NAME),
+        ("", "proxy_set_header X-Token $http_x_token;", OPEN),
+        ("", "proxy_set_header X-Token $http_x_other;", NO_NAME),
+        ("", "proxy_set_header Referer '';", UNTOUCHED),
+        (LOGIN, "proxy_set_header Referer '';", NO_NAME),
+        (f"location /metrics {{ {PRIVATE} {TO_BLOG} }}", "", OPEN),
+        (f"location /metrics {{ deny 10.0.0.7; {PRIVATE} {TO_BLOG} }}", "", NO_NAME),
+        (f"location /metrics {{ {PRIVATE.replace('/16', '/24')} {TO_BLOG} }}", "", NO_NAME),
+        (f"{ADDS_SLASH} location /blog/ {{ {TO_BLOG} }}", "", OPEN),
+        (ADDS_SLASH, "", NO_NAME),
+        (r"location ~ \.php$ { fastcgi_pass php:9000; }", "", NO_NAME),
+    ],
+)
+def test_only_the_harmless_form_of_an_idiom_is_no_login(in_server, in_location, expected):
+    files = {"/etc/nginx/conf.d/blog.conf": SERVER.format(in_server, in_location), "/etc/nginx/users": ANNA}
+    assert taken_over("nginx:1", files).get("x-ingress") == expected
+
+
+def test_the_table_names_a_restriction_that_a_public_route_would_lose():
+    proxy, home = household("nginx:1", {"/etc/nginx/conf.d/blog.conf": SERVER.format("", PRIVATE)})
+    (outcome,) = handover.take_over(proxy, home).outcomes
+    assert outcome.url
+    assert "public" in outcome.remark
+
+
+@pytest.mark.parametrize(
+    ("site", "in_location", "expected"),
+    [
+        (OWN_SITE, "", UNTOUCHED),
+        (OWN_SITE, "rewrite /blog(.*) $1 break; proxy_set_header X-Script-Name /blog;", UNTOUCHED),
+        (OWN_SITE, "rewrite ^/blog/admin(.*) /denied break;", NO_NAME),
+        (OWN_SITE, LOGIN, NO_NAME),
+        (OWN_SITE, "auth_request /authelia;", NO_NAME),
+        (f"{OWN_SITE} location /blog/admin {{ try_files $uri =404; }}", "", NO_NAME),
+        ("location / { deny all; }", "", NO_NAME),
+    ],
+)
+def test_an_app_in_a_subfolder_has_no_login_from_the_site_around_it(site, in_location, expected):
+    text = f"server {{ listen 443 ssl; {site} {ADDS_SLASH} location ^~ /blog/ {{ {in_location} {TO_BLOG} }} }}"
+    files = {"/config/nginx/site-confs/default.conf": text, "/etc/nginx/users": ANNA}
+    assert taken_over("lscr.io/linuxserver/swag", files).get("x-ingress") == expected
+
+
+@pytest.mark.parametrize(("cost", "is_taken"), [("05", True), ("10", True), ("11", False), ("14", False)])
+def test_a_login_that_only_caddys_cache_makes_fast_is_neither_taken_nor_left_open(cost, is_taken):
+    hashed = f"$2a${cost}${'a' * 53}"
+    text = f"blog.lan {{\nbasic_auth {{\nanna {hashed}\n}}\nreverse_proxy blog:8000\n}}"
+    proxy, home = household("caddy:2", {"/etc/caddy/Caddyfile": text})
+    plan = handover.take_over(proxy, home)
+    assert (plan.settings[home.containers[1]]["x-ingress"] != NO_NAME) == is_taken
+    assert ("htpasswd" not in plan.outcomes[0].remark) == is_taken
+
+
 CADDY_LOGIN = f"basic_auth {{\n{ANNA.replace(':', ' ')}\n}}\n"
 PASS = "reverse_proxy blog:8000\n"
 WILDCARD = "*.example.org {{\n{}@a host blog.example.org\nhandle @a {{\n{}}}\nhandle {{\nabort\n}}\n}}"

@@ -34,6 +34,9 @@ _ARGUMENT = re.compile(r"\{args(?:\[(\d{1,3})\]|\.(\d{1,3}))\}")
 _LABEL = re.compile(r"caddy(_\d+)?(\..+)?")
 _OWN_CONTAINER = "this.container"  # in place of the template {{upstreams}}
 _LOGINS = ("basic_auth", "basicauth")
+# Each step doubles the time. `caddy hash-password` uses 14, which costs Traefik more than a second for each request.
+MAX_BCRYPT_COST = 10
+_BCRYPT_COST = re.compile(r":\$+2[abxy]\$+([0-9]{2})\$")
 # These neither keep a client out, nor change where a request goes; nor does the definition of a matcher.
 _HARMLESS = re.compile("@.*|encode|handle_errors|header|log|request_body|reverse_proxy|tls")
 _GROUPS = ("handle", "handle_path", "route")
@@ -266,9 +269,18 @@ def _of_hosts(hosts: tuple[str, ...], block: list[Directive]) -> Iterator[Route]
     matchers = [item for item in descendants(block) if _has_matcher(item) or item.name.startswith(("@", "path"))]
     paths = path_prefixes(word for item in matchers for word in item.arguments)
     for directive, is_partial in proxies:
-        obstacle = "it rewrites the requests" if named(directive.block, "rewrite", "method") else ""
+        obstacle = "it rewrites the requests" if named(directive.block, "rewrite", "method") else _slow_login(users)
         for upstream in _upstreams(directive):
             yield Route(hosts, upstream, users, guard, obstacle, is_partial, paths=paths)
+
+
+def _slow_login(users: Iterable[str]) -> str:
+    """Return the `Route.obstacle` of a login that is only fast because Caddy remembers the passwords; else ""."""
+    costs = [int(match[1]) for match in map(_BCRYPT_COST.search, users) if match]
+    if max(costs, default=0) <= MAX_BCRYPT_COST:
+        return ""
+    cause = f"the ingress would compute its password hash (bcrypt, cost {max(costs)}) for each request, which is slow"
+    return f"{cause}; replace the hash with one from `htpasswd -nB USER`"
 
 
 def _restrictions(block: list[Directive]) -> Iterator[str]:

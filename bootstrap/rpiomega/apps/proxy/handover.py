@@ -175,7 +175,12 @@ def _serve(route: Route, problem: str, proxy: Proxy, household: Household, hando
     entries = handover.settings.setdefault(container, {}).setdefault(routes.EXTENSION, [])
     if entry not in entries:
         entries.append(entry)
-    return Outcome(route, target, f"https://{entry['name']}.local", "with its login" if route.users else "")
+    remarks = []
+    if route.users:
+        remarks.append("with its login")
+    if route.is_private:
+        remarks.append("if you make it public, that includes the paths that only private addresses reach now")
+    return Outcome(route, target, f"https://{entry['name']}.local", "; ".join(remarks))
 
 
 def _problem(route: Route, proxy: Proxy, household: Household, named: dict[str, Route]) -> str:

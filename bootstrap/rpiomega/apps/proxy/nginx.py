@@ -7,7 +7,9 @@ import os
 import re
 import string
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 
+from rpiomega.apps.proxy import nginx_idioms
 from rpiomega.apps.proxy.configuration import Configuration, check_depth
 from rpiomega.apps.proxy.container import ProjectService, Unreadable
 from rpiomega.apps.proxy.route import (
@@ -160,13 +162,14 @@ def _of_server(configuration: Configuration, server: list[Directive], groups: di
     """Yield a route for each location and upstream. `groups`: {name of an `upstream`: its servers}."""
     server = [directive for directive in server if not _is_replaced_by_ingress(directive)]
     hosts = _hosts(server)
-    scopes = list(_locations(configuration, server, []))
+    plain = nginx_idioms.simplify(server)
+    scopes = list(_locations(configuration, plain.directives, []))
     if not any(named(scope, "proxy_pass") for _, scope in scopes):
         if hosts and named(descendants(server), "root", "return", "fastcgi_pass", "alias"):
             yield Route(hosts, None)
         return
 
-    guard = _guard(configuration.proxy, server)
+    guard = _guard(configuration.proxy, plain.directives)
     error_pages = {("=", line.arguments[-1]) for line in named(server, "error_page")}
     for path, scope in scopes:
         if path in error_pages and not named(scope, "proxy_pass"):
@@ -174,7 +177,8 @@ def _of_server(configuration: Configuration, server: list[Directive], groups: di
         users, missing = _login(configuration, scope)
         is_partial = path not in (("/",), ("^~", "/"))
         for upstream in _upstreams(scope, groups):
-            yield Route(hosts, upstream, users, guard or missing, is_partial=is_partial, paths=path_prefixes(path))
+            route = Route(hosts, upstream, users, guard or missing, plain.obstacle, is_partial)
+            yield replace(route, paths=path_prefixes(path), is_private=plain.is_private)
 
 
 def _is_replaced_by_ingress(directive: Directive) -> bool:

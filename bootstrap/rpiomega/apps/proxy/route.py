@@ -60,6 +60,7 @@ class Route:
     :param is_native: it is in Traefik's labels, which work unchanged in the ingress
     :param doubt: why the proxy may not do what the other fields say, as a clause
     :param paths: the path prefixes that its rules name
+    :param is_private: some of its paths admit only private addresses, as the ingress does until a route is public
     """
 
     hosts: tuple[str, ...]
@@ -71,6 +72,7 @@ class Route:
     is_native: bool = False
     doubt: str = ""
     paths: tuple[str, ...] = field(default=(), compare=False)
+    is_private: bool = False
 
     def doubted(self, doubt: str) -> Route:
         """Return it with a `doubt`, unless that is "". The ingress then takes neither the route nor its labels."""
@@ -144,10 +146,11 @@ def _of_one_host(parts: list[Route]) -> Iterator[Route]:
     is_partial = len(upstreams) > 1 or all(part.is_partial for part in parts)
     is_native = len(projects) == 1 and not doubt and all(part.is_native for part in parts)
     paths = tuple(sorted({path for part in parts for path in part.paths}))
+    is_private = any(part.is_private for part in parts)
     for upstream in upstreams:
         if not upstream and len(upstreams) > 1:
             continue
-        yield Route(parts[0].hosts, upstream, users, guard, obstacle, is_partial, is_native, doubt, paths)
+        yield Route(parts[0].hosts, upstream, users, guard, obstacle, is_partial, is_native, doubt, paths, is_private)
 
 
 def _guard_of(parts: list[Route]) -> str:
