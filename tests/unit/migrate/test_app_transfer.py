@@ -283,6 +283,19 @@ def test_a_device_file_is_refused_by_an_honest_source_and_not_created_for_a_host
     assert os.listdir(copy.new) == []
 
 
+def test_what_a_copy_cannot_get_is_known_beforehand(copy):
+    def obstacle():
+        return directory.read_state(str(copy.old)).obstacle
+
+    (copy.old / "file").touch()
+    os.setxattr(copy.old / "file", "trusted.SGI_ACL_FILE", b"how XFS shows an ACL")
+    assert not obstacle()
+    os.setxattr(copy.old / "file", "trusted.mark", b"1")
+    assert "trusted.mark" in obstacle()
+    os.mknod(copy.old / "device", stat.S_IFCHR | 0o600, os.makedev(1, 3))
+    assert "mknod -m 600 FILE c 1 3" in obstacle()
+
+
 def test_a_source_cannot_fill_the_card(copy):
     with open(copy.old / "flood", "wb") as file:
         file.write(b"x" * 8 * MB)

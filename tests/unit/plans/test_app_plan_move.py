@@ -339,6 +339,7 @@ def has_plan(facts):
         ({"volumes": {"media": {"name": "media", "external": True}}}, False),
         ({"original": replace(EMPTY, is_file=True)}, False),
         ({"copy": replace(EMPTY, is_file=True)}, False),
+        ({"original": replace(EMPTY, obstacle="a device file")}, False),
         ({"original": replace(EMPTY, mount_points=[f"{FOLDER}/disk"])}, False),
         ({"copy": replace(EMPTY, mount_points=[FOLDER])}, False),
         ({"copy": replace(EMPTY, has_data=True)}, False),

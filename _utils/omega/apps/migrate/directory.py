@@ -25,6 +25,7 @@ class DirectoryState:
     :param free: the free space of its file system
     :param is_file: the path exists, but is no directory
     :param mount_points: the directory itself and those below it, which a move can neither rename nor delete
+    :param obstacle: the first `tree.obstacle` to a copy, with its hint; or ""
     """
 
     real: str
@@ -33,6 +34,7 @@ class DirectoryState:
     has_data: bool = False
     size: int = 0
     mount_points: list[str] = field(default_factory=list)
+    obstacle: str = ""
 
 
 def read_state(path: str) -> DirectoryState:
@@ -41,8 +43,16 @@ def read_state(path: str) -> DirectoryState:
     free = files.free_bytes(path)
     if not os.path.isdir(path):
         return DirectoryState(path, free, is_file=os.path.exists(path))
-    size = sum(status.st_blocks * 512 for _, status in tree.walk(path))
-    return DirectoryState(path, free, has_data=Tree(path).has_files(), size=size, mount_points=mounts.inside(path))
+    size = 0
+    obstacle = ""
+    for entry, status in tree.walk(path):
+        size += status.st_blocks * 512
+        if obstacle:
+            continue
+        if failure := tree.obstacle(path, entry, status, tree.attribute_names(f"{path}/{entry}")):
+            obstacle = f"{failure.message}: {failure.hint}"
+    has_data = Tree(path).has_files()
+    return DirectoryState(path, free, has_data=has_data, size=size, mount_points=mounts.inside(path), obstacle=obstacle)
 
 
 def list_changes(path: str, since: Optional[int], copied: Optional[list[str]], excluded: list[str]) -> tree.Changes:

@@ -206,7 +206,8 @@ def changes(root: str, since: int | None, excluded: Collection[str] = (), copied
     size = 0
     for path, status in walk(root, excluded):
         attributes = attribute_names(f"{root}/{path}")
-        _require_copyable(root, path, status, attributes)
+        if failure := obstacle(root, path, status, attributes):
+            raise failure
         has_changed = since is not None and is_recent(status, since)
         if copied:
             digests.add(path, status, attributes, "", has_changed)
@@ -220,13 +221,21 @@ def changes(root: str, since: int | None, excluded: Collection[str] = (), copied
     return Changes(now, changed, skipped, count, size)
 
 
-def _require_copyable(root: str, path: str, status: os.stat_result, attributes: list[str]) -> None:
+def obstacle(root: str, path: str, status: os.stat_result, attributes: list[str]) -> Failure | None:
+    """Return why the confined rsync cannot create an entry of a `walk`, or None. `attributes`: `attribute_names`."""
     if stat.S_ISCHR(status.st_mode) or stat.S_ISBLK(status.st_mode):
-        raise Failure(f"{root} contains the device file {path!a}", "delete that file")
+        kind = "c" if stat.S_ISCHR(status.st_mode) else "b"
+        numbers = f"{os.major(status.st_rdev)} {os.minor(status.st_rdev)}"
+        create = f"mknod -m {stat.S_IMODE(status.st_mode):o} FILE {kind} {numbers}"
+        hint = f"move it elsewhere with `mv`; afterwards, unless the app creates it when it starts: `{create}`"
+        return Failure(f"{root} contains the device file {path!a}, which a copy cannot get", hint)
     for name in attributes:
         if name.startswith(("trusted.", "security.")) and name != CAPABILITIES:  # xattr(7): CAP_SYS_ADMIN
             cause = f"{path!a} in {root} has the extended attribute {name!a}, which a copy cannot get"
-            raise Failure(cause, "save it with `getfattr -d -m -`, and remove it with `setfattr -x`")
+            save = "in that directory, save all with `getfattr -Rhd -m - . > ~/attributes`"
+            restore = "afterwards, in the copy: `setfattr -h --restore` with that file"
+            return Failure(cause, f"{save}, and remove only this one with `setfattr -x`; {restore}")
+    return None
 
 
 def invalidate(root: str, changed: Collection[str] | None, excluded: Collection[str] = ()) -> None:
