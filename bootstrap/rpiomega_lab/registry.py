@@ -1,7 +1,8 @@
 """A stand-in for Docker Hub: the nodes use it as their mirror.
 
 It serves stand-ins for the images of the household and the journey (files/registry_images.py), so that a virtual Pi
-pulls its images as a real board does. For an image that a mirror lacks, Docker asks Docker Hub.
+pulls its images as a real board does. For an image that a mirror lacks, Docker asks Docker Hub. The mirror has
+Docker Hub's limit on pulls (files/registry_limit.py).
 """
 
 from __future__ import annotations
@@ -32,8 +33,9 @@ def url(lab: Lab) -> str:
 
 def ensure(client: docker.DockerClient, lab: Lab, tag: str) -> None:
     """Start the lab's registry unless it is running."""
-    command = ["docker-registry", "serve", "/etc/docker/registry/config.yml"]
-    network.start_service(client, lab, f"{lab.network}-registry", tag, command, lab.address(HOST))
+    command = ["python3", "/lab/registry_limit.py", "docker-registry", "serve", "/etc/docker/registry/config.yml"]
+    files = {"lab/registry_limit.py": (image.FILES / "registry_limit.py").read_bytes()}
+    network.start_service(client, lab, f"{lab.network}-registry", tag, command, lab.address(HOST), files)
 
 
 def add_platform(client: docker.DockerClient, lab: Lab, card: str, arch: str, report: image.Report) -> None:
