@@ -257,6 +257,8 @@ def _data_problems(group: Sequence[MoveFacts]) -> Iterator[str]:
                 yield f"{copy.mount_points[0]} is a mount point on {target}: unmount it first"
             if original.is_file or copy.is_file:
                 yield f"{path} is a single file"
+            if original.obstacle:
+                yield f"{facts.source.name}: {original.obstacle}"
             if copy.has_data and not covered(copy.real, former):
                 yield f"{target} already has other data in {path}: rename or remove it first"
 

@@ -51,6 +51,8 @@ class Destination:
         self._problems: list[str] = []
         for item in self._data:
             item.outcome = self._choose_outcome(item)
+            if item.outcome == COPIED and item.facts.obstacle:
+                self._problems.append(item.facts.obstacle)
 
     def _choose_outcome(self, item: DataPath) -> str:
         if item.place == IN_FOLDER:

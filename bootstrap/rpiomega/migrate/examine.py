@@ -21,7 +21,7 @@ from omega.apps.model.version import AppVersion
 from omega.apps.records.record_store import AppRecord
 from omega.apps.run import control
 from omega.plans.deploy import guess_libraries, paths_without_use
-from omega.plans.facts import manager_logins
+from omega.plans.facts import find_missing_images, manager_logins
 from omega.plans.importing import AGAIN
 from omega.system.errors import Failure
 from omega.system.service_data import is_system_path, within
@@ -320,6 +320,7 @@ class Examination:
         assert candidate.project
         pins = self._choose_images(candidate, candidate.project)
         project = _pinned(candidate.project, pins)
+        outlines = self.cluster.query(self.host.name, images.outline, list(pins.values()))
         request = DeployRequest(
             kind=APP,
             node=candidate.node,
@@ -327,7 +328,7 @@ class Examination:
             with_registry_auth=self.request.with_registry_auth,
             timeout=self.request.timeout,
             allow=(permissions.ALL,),
-            original=ImportedFrom(pins, self._guess_uses(project), self.host.is_node),
+            original=ImportedFrom(pins, self._guess_uses(project), self.host.is_node, outlines),
         )
         facts = gather_cluster(cluster, candidate.name)
         request = listing.with_answers(cluster.session, project, request, facts.previous)
@@ -344,10 +345,11 @@ class Examination:
         pins = _pins_of(candidate, project)
         keys = set(map(image_names.login_key, pins)) if self.request.with_registry_auth else set()
         logins = manager_logins(self.cluster, keys)
-        available = self.cluster.query(candidate.node, images.inspect, list(pins.values()), logins)
-        # Without a digest, a registry's image of that name would be another one.
-        missing = {image for image, pin in pins.items() if pin not in available or not ("@" in pin or self.is_in_place)}
         built = {service.get("image") for service in project.services.values() if "build" in service}
+        optional = [pin for image, pin in pins.items() if image in built]
+        absent = find_missing_images(self.cluster, candidate.node, pins.values(), logins, optional)
+        # Without a digest, a registry's image of that name would be another one.
+        missing = {image for image, pin in pins.items() if pin in absent or not ("@" in pin or self.is_in_place)}
         for image in sorted(missing - built):
             hint = "push it to a registry, and pull it from there; for a private one, see `rpiomega help import images`"
             raise Refused("no_image", f"{candidate.node} cannot pull the {image} that runs on {self.host.name}", hint)

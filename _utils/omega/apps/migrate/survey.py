@@ -170,6 +170,7 @@ class PathFacts:
     :param size: or `storage.UNKNOWN_SIZE`
     :param share: where it is on its server, if it `is_share`
     :param free: on its file system, whose mount point is `disk`
+    :param obstacle: as in `DirectoryState`, if the size is exact
     """
 
     real: AbsolutePath
@@ -180,6 +181,7 @@ class PathFacts:
     free: int = 0
     disk: str = "/"
     share: str = ""
+    obstacle: str = ""
 
 
 @dataclass(frozen=True)
@@ -389,17 +391,23 @@ def _describe(path: str, exact: bool) -> PathFacts:
     is_share = service_data.is_share(types.get(disk, ""))
     kind = "other" if os.path.lexists(real) else ""
     size = 0
+    obstacle = ""
     if os.path.isfile(real):
         kind = "file"
         size = os.path.getsize(real)
+    elif os.path.isdir(real) and exact and not is_share:
+        kind = "directory"
+        state = directory.read_state(real)
+        size = state.size
+        obstacle = state.obstacle
     elif os.path.isdir(real):
         kind = "directory"
-        size = directory.read_state(real).size if exact and not is_share else storage.measure([real])[real]
+        size = storage.measure([real])[real]
     has_files = Tree(real, [KEPT_ON_DISK, "lost+found"]).has_files()
     share = ""
     if is_share and (mount := mounts.table("1")[disk]).kind in NETWORK_FILE_SYSTEMS:
         share = f"{mount.source} {mount.root} {os.path.relpath(real, disk)}"
-    return PathFacts(real, kind, has_files, is_share, size, files.free_bytes(real), disk or "/", share)
+    return PathFacts(real, kind, has_files, is_share, size, files.free_bytes(real), disk or "/", share, obstacle)
 
 
 def fingerprint(path: str) -> str:

@@ -47,6 +47,7 @@ from omega.apps.run import (
     jobs,
     journal,
     lease,
+    lost_networks,
     replicas,
     requirements,
     running_file,
@@ -280,6 +281,7 @@ class App:
         image_ids = {name: self.pull(version, version.services[name]) for name in names}
         self.await_unpaused()
         self._remove_on_demand(version)
+        lost_networks.remove_stranded(self.containers(), names)
         try:
             if names:
                 claims.acquire(version, self.wait)

@@ -184,7 +184,8 @@ def build(cluster: SshCluster, decision: Decision, held: lock.DeploymentLock) ->
     report = decision.node.report
     version = replace(draft.version, disks=report.disks, shares=report.shares, logins=logins)
     version = version.with_images(images | built, {})
-    known = read_images(cluster, draft.node, version, old)
+    original = decision.spec.request.original
+    known = read_images(cluster, draft.node, version, old, original.outlines if original else None)
     held.publish(replace(progress, phase="starting"))
 
     version = with_declared_volumes(version, known, old).rejecting(old.rejected if old else ())

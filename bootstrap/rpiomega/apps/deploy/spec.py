@@ -6,6 +6,7 @@ import time
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass, replace
 
+from omega.apps.images.images import Outlines
 from omega.apps.model import image_names
 from omega.apps.model.version import AppVersion
 from omega.apps.records import record_store
@@ -34,11 +35,13 @@ class ImportedFrom:
     :param pins: as `CommonRecord.images`
     :param uses: as `AppVersion.uses`
     :param is_on_node: its host is a node; see `AppVersion.beside_original`
+    :param outlines: of the pinned images, from its host
     """
 
     pins: dict[str, str]
     uses: dict[str, str]
     is_on_node: bool
+    outlines: Outlines = None
 
 
 @dataclass(frozen=True)
