@@ -126,11 +126,43 @@ def test_an_app_has_80_and_443_at_its_address_beside_the_ingress(cluster):
     cluster.assert_ingress_answers(cluster.address)
 
 
+def test_a_named_app_shares_the_proxys_address_and_moves_with_it(cluster):
+    address = cluster.lab.address(PROXY_HOST)
+    wiki = PROXY | {"x-ingress": {"name": "wiki", "port": 80}, "ports": ["8081:80"]}
+    cluster.deploy_web("wiki", wiki, "--address", address)
+    target = next(node for node in cluster.names if node != cluster.holder())
+    cluster.must("move", "wiki", "--to", target, "--yes")
+
+    assert [node for node in cluster.names if cluster.on(node, f"ip address show to {address}")] == [target]
+    cluster.assert_proxy_answers(address)
+    assert cluster.wait("the wiki's port", functools.partial(fetch, address, 8081), 30)[0] == cluster.lab.address(1)
+    resolve = "avahi-resolve -4 --name wiki.local"
+    cluster.wait("wiki.local at the ingress", lambda: cluster.address in cluster.on(target, resolve).split(), 90)
+
+    cluster.must("rm", "wiki", "--yes")
+    cluster.assert_proxy_answers(address)
+
+
 def test_an_app_has_80_and_443_at_its_nodes_address(cluster):
     node = cluster.holder()
     cluster.must("rm", "proxy", "--yes")
     cluster.deploy_web("front", PROXY | PUBLISHED, "--node", node, "--ingress", "none")
     cluster.assert_proxy_answers(cluster.lab.node_address(node))
+    cluster.assert_ingress_answers(cluster.address)
+
+
+def test_a_kept_proxy_stays_at_its_nodes_address_with_its_other_ports(cluster):
+    node = cluster.holder()
+    address = cluster.lab.node_address(node)
+    cluster.must("rm", "front", "--yes")
+    # A Caddyfile that leads to another service makes this server count as a proxy.
+    (cluster.lab.folder / "Caddyfile").write_text("blog.example.org {\n  reverse_proxy blog:8000\n}\n")
+    caddy = PROXY | {"ports": ["80:80", "443:443", "8053:80"], "volumes": ["./Caddyfile:/etc/caddy/Caddyfile:ro"]}
+    cluster.deploy_web("kept", caddy, "--proxy", address)
+    cluster.deploy_web("kept", caddy | {"environment": {"VERSION": "2"}}, "--no-backup")  # the answer is remembered
+
+    cluster.assert_proxy_answers(address)
+    assert fetch(address, 8053) == [cluster.lab.address(1), None]
     cluster.assert_ingress_answers(cluster.address)
 
 

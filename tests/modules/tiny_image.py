@@ -39,6 +39,8 @@ def root(**more):
             tar.add(path)
         for target, path in more.items():
             tar.add(path, target.replace("_", "/"))
+        if more:
+            tar.add("/etc/ld.so.cache")  # a library may be outside the loader's default directories
     return buffer.getvalue()
 
 

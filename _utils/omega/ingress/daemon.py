@@ -23,6 +23,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
+from omega.apps.address.local_names import of_service
 from omega.apps.model import naming
 from omega.apps.run import saved_routes
 from omega.ingress import certificates, mdns
@@ -57,6 +58,7 @@ def local_names(services: list[dict[str, Any]]) -> set[str]:
 def app_addresses(services: list[dict[str, Any]]) -> dict[str, str]:
     """Return {.local name: address} for the apps that have their own address. One without a route gets APP.local."""
     addresses = {}
+    specs = [service["Spec"] for service in services]
     for service in services:
         labels = service["Spec"].get("Labels") or {}
         try:
@@ -65,7 +67,8 @@ def app_addresses(services: list[dict[str, Any]]) -> dict[str, str]:
         except (KeyError, ValueError):
             continue
         if routes.hosts(service["Spec"]):
-            addresses.update(dict.fromkeys(local_names([service]), address))
+            if of_service(service["Spec"], specs):
+                addresses.update(dict.fromkeys(local_names([service]), address))
         elif default not in local_names(services):
             addresses[default] = address
     return addresses

@@ -326,12 +326,14 @@ class Neighbour:
 
     :param tie: as `groups.tie`
     :param is_required: it is more than a path, so the owner cannot choose another node
+    :param has_same_address: the two cannot even start on different nodes
     """
 
     version: AppVersion
     node: str
     tie: str
     is_required: bool
+    has_same_address: bool
 
     def __str__(self) -> str:
         return f"{self.tie} with {self.version.name} on {self.node}"
@@ -347,7 +349,9 @@ def find_neighbours(
         tie = groups.tie(version, record.version)
         is_required = bool(groups.docker_tie(version, record.version))
         if name != version.name and tie and (is_required or node not in site.remote):
-            found.append(Neighbour(record.version, node, tie, is_required))
+            found.append(
+                Neighbour(record.version, node, tie, is_required, groups.share_address(version, record.version))
+            )
     return found
 
 
@@ -394,9 +398,11 @@ def check_neighbours(app: str, old: AppVersion | None, node: str, neighbours: Se
             continue
         cause = f"{app} on {node} cannot share {neighbour}"
         hint = f"rpiomega move {name} --to {node}"
-        if neighbour.is_required and not (old and groups.docker_tie(old, neighbour.version)):
+        is_tied = groups.share_address if neighbour.has_same_address else groups.docker_tie
+        if neighbour.is_required and not (old and is_tied(old, neighbour.version)):
             raise Refused("no_node", cause, f"first: {hint}; or run {app} on {neighbour.node}")
-        warnings.append(f"warning: {cause}: each node has its own")
+        effect = f"only one node can hold it; {hint}" if neighbour.has_same_address else "each node has its own"
+        warnings.append(f"warning: {cause}: {effect}")
     return warnings
 
 

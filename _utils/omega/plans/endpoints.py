@@ -6,7 +6,9 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from urllib.parse import urlsplit
 
+from omega.apps.address import local_names
 from omega.apps.model import naming
+from omega.apps.model.version import AppVersion
 from omega.apps.records.record_store import AppRecord
 from omega.apps.run import logs
 from omega.apps.run.url_probe import NOT_HTTP, request_all
@@ -24,13 +26,13 @@ class Endpoints:
     """
     The URLs of a deployment: {URL: its service}, for its routes and for its published ports.
 
-    :param address: of an app that has its own, to which its .local names resolve
+    :param version: of an app, whose .local names may resolve to its own address
     """
 
     routes: dict[str, str] = field(default_factory=dict)
     ports: dict[str, str] = field(default_factory=dict)
     answers: dict[str, Answer] = field(default_factory=dict)
-    address: str = ""
+    version: AppVersion | None = None
 
     def add_port(self, service: str, address: str, published: int | str, target: int, protocol: str) -> None:
         """Add the likely URL of a published port."""
@@ -45,8 +47,11 @@ class Endpoints:
         if self.routes and ingress:
             self.answers |= cluster.query(cluster.manager, request_all, list(self.routes), ingress, URL_TIMEOUT)
         local = [url for url in self.routes if str(urlsplit(url).hostname).endswith(".local")]
-        if self.address and ingress and local and all(answer.ok for answer in self.answers.values()):
-            self.answers |= cluster.query(cluster.manager, request_all, local, self.address, URL_TIMEOUT)
+        works = ingress and local and all(answer.ok for answer in self.answers.values())
+        if works and self.version and self.version.address:
+            deployed = [record.version for record in cluster.read_app_records().values()]
+            if address := local_names.of_app(self.version, deployed):
+                self.answers |= cluster.query(cluster.manager, request_all, local, address, URL_TIMEOUT)
         tcp_ports = [url for url in self.ports if not url.startswith("udp:")]
         if tcp_ports:
             timeout = 0.0 if self.answers else URL_TIMEOUT  # the routes have decided
@@ -74,7 +79,7 @@ class Endpoints:
         return Endpoints(
             {url: service for url, service in self.routes.items() if service in names},
             {url: service for url, service in self.ports.items() if service in names},
-            address=self.address,
+            version=self.version,
         )
 
     def service_lines(self, states: Mapping[str, str]) -> list[str]:
@@ -127,7 +132,7 @@ def working_routes(cluster: Cluster, record: AppRecord) -> list[str]:
 def of_app(site: SiteFacts, record: AppRecord) -> Endpoints:
     """Return the URLs of an app on the record's node."""
     version = record.version.with_bound_ports()
-    endpoints = Endpoints(address=version.address)
+    endpoints = Endpoints(version=version)
     for entry in record.routes.entries:
         forward = version.forwards[entry["port"] - naming.FIRST_FORWARD_PORT]
         scheme = "https" if entry.get("tls", True) else "http"

@@ -94,7 +94,17 @@ def prepare(cluster: Cluster, app: str, target: str, timeout: float) -> Plan:
     running = [_running_record(cluster, record, holder) for record in group]
     plan = plan_move(gather_move(cluster, running, holder, target), timeout)
     plan.operations[:0] = _completion_so_far(cluster, group, holder)
+    for record in filter(_has_web_ports_of_node, running):
+        change = f"from {cluster.site.addresses[holder]} to {cluster.site.addresses[target]}"
+        hint = "update your DNS records and your router's port forwarding"
+        plan.notes.append(f"warning: the web ports of {record.version.name} move {change}; {hint}")
     return plan
+
+
+def _has_web_ports_of_node(record: AppRecord) -> bool:
+    """Return whether an app has port 80 or 443 at its node's own address, as a kept proxy does."""
+    ports = [port for service in record.services.values() for port in service.get("ports", [])]
+    return not record.version.address and any(str(port.get("published")) in ("80", "443") for port in ports)
 
 
 def _read_records(cluster: Cluster, app: str, target: str) -> dict[str, AppRecord]:

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from omega.apps.data import data_plans, kept, store
 from omega.apps.data.model import INCOMING, DataPlan
 from omega.apps.images.images import ImageFacts
-from omega.apps.model import ownership, permissions
+from omega.apps.model import groups, ownership, permissions
 from omega.apps.model.trees import Tree
 from omega.apps.model.version import AppVersion
 from omega.apps.records import history
@@ -184,6 +184,11 @@ def _on_new_node(cluster: Cluster, record: AppRecord, node: str, allow: Collecti
     report = cluster.query(node, preflight.inspect, with_host_disks(version).without_settings())
     problems = list(target_problems(version, node, report))
     problems += [f"container {name} on {node} uses its paths, volumes or networks" for name in report.dependents]
+    deployed = cluster.read_app_records() if version.address else {}
+    for other in groups.at_same_address(version, [item.version for item in deployed.values()]):
+        holder = cluster.placement.holder(other.name)
+        if holder != node and not cluster.placement.is_lost(other.name):
+            problems.append(f"it shares the address {version.address} with {other.name} on {holder}")
     if problems:
         raise Refused("cannot_move", "; ".join(problems), "choose another node", version.name)
     if not report.installed and not {permissions.FORMER_DATA, permissions.ALL}.intersection(allow):

@@ -36,7 +36,7 @@ proxy_option = click.option(
     default="",
     metavar="ADDRESS|ingress",
     callback=_check_proxy,
-    help="Keep your own reverse proxy at this unused address, or let the ingress take its routes.",
+    help="Keep your own reverse proxy at its node's address or an unused one, or let the ingress take its routes.",
 )
 
 
@@ -53,7 +53,12 @@ class _DeployCommand(options.SectionedCommand):
 
 @click.command(cls=_DeployCommand)
 @click.argument("files", nargs=-1, type=options.EXISTING_FILE, metavar="[FILE]...")
-@click.option("--name", default="", help="The project's name; default: `name` in the file, or the file's directory.")
+@click.option(
+    "--name",
+    "names",
+    multiple=True,
+    help="The project's name; default: `name` in the file, or the file's directory. Repeatable for listed apps.",
+)
 @click.option("--env-file", "env_files", multiple=True, type=options.EXISTING_FILE, help="Use instead of .env.")
 @click.option("--profile", "profiles", multiple=True, help="Also deploy the services of this profile.")
 @click.option("--kind", type=click.Choice([APP, STACK]), help="Default: a stack if the file needs Swarm.")
@@ -72,7 +77,7 @@ class _DeployCommand(options.SectionedCommand):
 @click.option(
     "--address",
     metavar="ADDRESS|off",
-    help="Publish the app's ports at this unused address of your network, which follows the app. Remembered.",
+    help="Publish the app's ports at this address, unused or another app's, which follows the app. Remembered.",
 )
 @proxy_option
 @click.option(
@@ -96,7 +101,7 @@ class _DeployCommand(options.SectionedCommand):
 def deploy(
     session: Session,
     files: tuple[Path, ...],
-    name: str,
+    names: tuple[str, ...],
     env_files: tuple[Path, ...],
     profiles: tuple[str, ...],
     overwrite: bool,
@@ -112,14 +117,19 @@ def deploy(
     answer that question.
 
     A project in the site folder gets an entry under `apps` in the site file, with your answers. In the site folder,
-    or where there is no Compose file, the command deploys the listed apps that have changed, or the one of --name.
+    or where there is no Compose file, the command deploys the listed apps that have changed, or those of --name.
     """
     if given["address"] and not compose.is_address(given["address"]):
         raise click.BadParameter("use an address such as 192.168.1.53, or off", param_hint="--address")
     session.overwrite = overwrite
     given["node"] = given["node"] and session.select_one(given["node"])
     request = DeployRequest(**{key: value for key, value in given.items() if value})
-    listed.deploy(session, listed.ProjectArguments(files, name, env_files, profiles), request)
+    if len(names) < 2:
+        listed.deploy(session, listed.ProjectArguments(files, names[0] if names else "", env_files, profiles), request)
+    elif files or env_files or profiles:
+        raise click.UsageError("FILE, --env-file and --profile are for one project, but --name names several")
+    else:
+        listed.deploy_several(session, names, request)
 
 
 @options.command()

@@ -18,7 +18,7 @@ from omega.system.errors import Failure
 from omega.system.service_data import within
 from rpiomega.apps import lock
 from rpiomega.apps.cluster import SshCluster
-from rpiomega.apps.deploy import listing, run
+from rpiomega.apps.deploy import listing, run, takeover
 from rpiomega.apps.project import sources
 from rpiomega.errors import BadInput, ChecksFailed, Refused, on_interrupt
 from rpiomega.migrate import table
@@ -134,6 +134,11 @@ def _import_all(examination: Examination, groups: Sequence[Group]) -> list[str]:
     if done:
         host = examination.host.name
         session.say("", f"imported: {', '.join(done)}; the originals stay on {host}, stopped (`rpiomega help import`)")
+    if done and not examination.host.is_node:
+        imported = [item for group in groups for item in group if item.name in done]
+        versions = [item.record.version for item in imported if item.record]
+        nodes = {item.name: item.node for item in imported}
+        session.say(*takeover.describe(session.site, host, examination.host.address, versions, nodes))
     return failed
 
 

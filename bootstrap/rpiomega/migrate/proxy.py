@@ -84,14 +84,19 @@ class ProxyImport:
                 _apply(candidate, if_kept)
             return candidates, []
 
-        answer = answer or question.Undecided(proxy, changes.plan).ask(self.cluster.session)
+        own_address = self._address() if self.is_in_place else ""
+        answer = answer or question.Undecided(proxy, changes.plan, own_address).ask(self.cluster.session)
         if answer == question.INGRESS:
             question.require_readable([proxy])
             lines = ["", f"The ingress replaces {proxy}:", *question.describe(changes.plan)]
+        elif answer == own_address:
+            changes = overrides.keeping_on_node(proxy, household)
+            lines = ["", f"{proxy} keeps its routes and its ports, at {answer} as before"]
         else:
             changes = overrides.keeping(proxy, household, answer)
             hint = "point your DNS records and your router's port forwarding there"
             lines = ["", f"{proxy} keeps its routes, at {answer}; {hint}"]
+            lines.append(f"  all ports of {proxy.container.project.name} move there")
             lines += self._describe_stale_routes(proxy, household)
         lines += [f"  {note}" for note in changes.notes]
         if changes.dropped:
@@ -197,7 +202,9 @@ class ProxyImport:
         record = self.deployed.get(proxy.container.project.name)
         if not isinstance(record, AppRecord):
             return ""
-        return record.version.address if proxy.container.name in record.services else question.INGRESS
+        if proxy.container.name not in record.services:
+            return question.INGRESS
+        return record.version.address or (self._address() if self.is_in_place else "")
 
 
 def _as_reported(container: survey.OriginalContainer, project: str, unread: str) -> ProjectService:

@@ -229,12 +229,17 @@ class Renumbering:
         return self._chosen.get(app) or plan.default_address(self._apps[app].version.address, self._lan)
 
     def _app_problems(self) -> Iterator[str]:
-        future = {app: plan.renumbered(record, self._address_of(app), {}) for app, record in self._apps.items()}
         with_address = [app for app, record in self._apps.items() if record.version.address]
         for app in sorted(self._chosen.keys() - with_address):
             yield f"--app-address: {app} is not an app with an address of its own"
+        holders: dict[str, str] = {}  # {new address: the first app that gets it}
         for app in with_address:
-            for problem in app_address.problems(self.site, app, self._address_of(app), future):
+            address = self._address_of(app)
+            problems = list(app_address.problems(self.site, address))
+            holder = holders.setdefault(address, app)
+            if self._apps[holder].version.address != self._apps[app].version.address:
+                problems.append(f"the address {address} belongs to the app {holder}; {app_address.HINT}")
+            for problem in problems:
                 yield f"{app}: {problem}, and add --app-address {app}=ADDRESS"
 
     def _addresses_in_use(self) -> Iterator[str]:

@@ -38,18 +38,18 @@ class Worker:
         node.run("iptables", "--policy", "FORWARD", "DROP")  # as Docker does
         self.daemon = stack.enter_context(program(node, DAEMON, "/run/settings"))
 
-    def claim(self, address, **fields):
+    def claim(self, address, app="dns", **fields):
         """Return why the daemon refuses a claim, or ""."""
         claim = AddressClaim(address, **fields)
-        files.write(f"{self.root}{layout.APP_ADDRESSES}/dns", json.dumps(asdict(claim)))
-        wait("the answer", lambda: self.answer()[0] == claim.id)
-        return self.answer()[1]
+        files.write(f"{self.root}{layout.APP_ADDRESSES}/{app}", json.dumps(asdict(claim)))
+        wait("the answer", lambda: self.answer(app)[0] == claim.id)
+        return self.answer(app)[1]
 
-    def answer(self):
-        return (files.read(f"{self.root}{layout.APP_RUNTIME}/dns/address") or "\n").split("\n")
+    def answer(self, app="dns"):
+        return (files.read(f"{self.root}{layout.APP_RUNTIME}/{app}/address") or "\n").split("\n")
 
-    def withdraw(self):
-        files.remove(f"{self.root}{layout.APP_ADDRESSES}/dns")
+    def withdraw(self, app="dns"):
+        files.remove(f"{self.root}{layout.APP_ADDRESSES}/{app}")
 
     def lease(self, seconds):
         files.write(self.root + lease.path("dns"), str(lease.now() + seconds))
@@ -144,6 +144,26 @@ def test_its_lifetime_is_within_the_lease_and_the_fence_removes_it(worker, addre
     with worker.hanging(), program(worker.node, "from omega.replication.fence import fence; fence('dns')") as fence:
         assert fence.wait() == 0
         assert not worker.lifetime(address)
+
+
+def test_apps_share_an_address_unless_one_has_a_lease(nodes, workers, address):
+    first, second = workers
+    try:
+        assert not first.claim(address)
+        assert not first.claim(address, "mqtt")
+        assert "in use by" in second.claim(address, "mqtt")
+        assert "in use by" in second.claim(address)
+        second.withdraw()
+        second.withdraw("mqtt")
+
+        first.withdraw()
+        assert not first.claim(address, "mqtt", ports={"tcp": ["1883"]})
+        first.lease(1000)
+        assert first.claim(address, needs_lease=True) == "it is in use by the app mqtt"
+        assert holders(nodes, address) == ["pi1"]
+    finally:
+        for worker in workers:
+            worker.withdraw("mqtt")
 
 
 def test_the_nodes_programs_do_not_answer_there(worker, address):

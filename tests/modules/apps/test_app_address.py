@@ -32,10 +32,12 @@ def host_address(site, number):
     return f"{site.master.daemon.address.rpartition('.')[0]}.{number}"
 
 
-def serve(app):
-    """Make a project a server on port 53, with the node's Python."""
+def serve(app, port=53):
+    """Make a project a server on a port, with the node's Python."""
     app.main.update(command=["/usr/bin/python3", "-Sc", SERVER, app.name, "", "53"], stop_signal="SIGKILL")
-    app.main.update(ports=["53:53", "53:53/udp"], network_mode="bridge", volumes=["data:/data", "/usr:/usr:ro"])
+    app.main.update(
+        ports=[f"{port}:53", f"{port}:53/udp"], network_mode="bridge", volumes=["data:/data", "/usr:/usr:ro"]
+    )
     del app.main["healthcheck"]
 
 
@@ -79,6 +81,56 @@ def test_two_apps_share_a_port_and_a_rollback_keeps_the_current_address(site, ap
     app.deploy("--address=off")
     assert not holders(nodes, new)
     assert ask(site.master.daemon.address, 53)
+
+
+@pytest.mark.long
+def test_apps_that_share_an_address_run_and_move_together(site, app):
+    nodes = [host.daemon for host in site.hosts.values()]
+    address = host_address(site, 70)
+    serve(app, 5301)
+    app.deploy("--address", address, "--node=pi2")
+    with Project(site, "second") as second:
+
+        def answers():
+            return [ask(address, port, kind).split()[:1] for port in (5301, 5302) for kind in (socket.SOCK_STREAM, UDP)]
+
+        serve(second, 5302)
+        assert "cannot share the address" in second.deploy("--address", address, "--node=pi1", code=1).stderr
+        assert "move together" in second.deploy("--address", address).stdout
+        both = [[app.name], [app.name], ["second"], ["second"]]
+        assert answers() == both
+
+        assert f"share the address {address}" in second.command("move", "--to=pi1", "--yes").stdout
+        assert holders(nodes, address) == ["pi1"]
+        assert answers() == both
+
+        app.command("stop")
+        assert answers() == [[], [], ["second"], ["second"]]
+        second.main["ports"].append("5301:80")
+        assert "both publish port 5301/tcp" in second.deploy(code=2).stderr
+        second.command("stop")
+        wait("the address to go", lambda: not holders(nodes, address))
+
+
+@pytest.mark.long
+def test_several_apps_take_the_address_that_a_host_has_given_up(site, app):
+    address = host_address(site, 71)
+    old_host = site.hosts["pi2"].daemon
+    with Project(site, "third") as third:
+        serve(app, 5303)
+        serve(third, 5304)
+        app.deploy("--node=pi1")
+        third.deploy("--node=pi2")
+        command = ["deploy", f"--address={address}", f"--name={app.name}", "--name=third"]
+        assert "rpiomega move third --to pi1" in site.rpiomega(*command, code=2).stderr
+        third.command("move", "--to=pi1", "--yes")
+
+        old_host.run("ip", "address", "add", f"{address}/32", "dev", "eth0")
+        assert "in use by" in site.rpiomega(*command, code=2).stderr
+        old_host.run("ip", "address", "delete", f"{address}/32", "dev", "eth0")
+        site.rpiomega(*command)
+        assert [ask(address, port).split()[0] for port in (5303, 5304)] == [app.name, "third"]
+        assert site.file.read_text().count(f"address: {address}") == 2
 
 
 def test_an_address_that_answers_the_probe_is_refused(site, app):

@@ -69,7 +69,13 @@ def test_import_asks_about_the_proxy_and_shows_both_answers(site):
     start_plain(site, "wiki", ports=["8082:80"])
     start_plain(site, "news", ports=["8083:8000"])
 
-    assert "--proxy" in site.rpiomega("import", "pi1", "--yes", "--allow=all", code=2).output
+    assert "--proxy" in site.rpiomega("import", "pi1", "--dry-run", code=2).output
+    own = site.master.daemon.address
+    for options, answer in ((["--yes"], None), ([f"--proxy={own}"], None), ([], "")):
+        in_place = site.rpiomega("import", "pi1", "--dry-run", *options, answer=answer).output
+        assert f"keeps its routes and its ports, at {own}" in in_place
+        assert "front.local" not in in_place
+        assert "address:" not in in_place
     assert not (site.folder / "apps").exists()
 
     replaced = site.rpiomega("import", "pi1", "--dry-run", answer="ingress").output
@@ -99,3 +105,11 @@ def test_deploy_asks_about_a_traefik_in_the_same_file(site):
     assert "--proxy" in app.deploy("--yes", code=2).output
     assert "serve https://notes.local" in app.deploy("--dry-run", "--proxy=ingress").output
     assert "would serve" not in app.deploy("--dry-run", f"--proxy={site.subnet}.202").output
+
+    own = site.master.daemon.address
+    site.master.run("docker ps --quiet --filter publish=80 | xargs --no-run-if-empty docker kill")
+    for options in ([f"--proxy={own}"], ["--node=pi1", "--yes"]):
+        kept = app.deploy("--dry-run", *options).output
+        assert "+ service front" in kept
+        assert not any(text in kept for text in ("replaces port", "~ address", "would serve", "refused"))
+    assert "--ingress none" in app.deploy("--dry-run", f"--proxy={own}", "--ingress=front", code=2).output

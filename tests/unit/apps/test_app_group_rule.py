@@ -12,13 +12,14 @@ from omega.plans.deploy import beside_neighbours, check_neighbours, find_neighbo
 from omega.system.errors import Refused
 
 SITE = SiteFacts(ADDRESSES, managers=["m"], remote=["cloud"])
+ADDRESS = "192.168.1.53"
 MEDIA = bind("/srv/media")
 NAS = {"name": "films", "driver_opts": {"type": "nfs", "device": ":/films"}}
 
 
-def app(name, *mounts, networks=(), volumes=(), shares=(), replicate="", **service):
+def app(name, *mounts, networks=(), volumes=(), shares=(), replicate="", address="", **service):
     """`networks`: their names; one that ends with ? is external."""
-    version = version_of(mounts=list(mounts), shares=list(shares), replicate=replicate)
+    version = version_of(mounts=list(mounts), shares=list(shares), replicate=replicate, address=address)
     version.compose["name"] = name
     version.compose["services"]["web"].update(service)
     for network in networks:
@@ -39,6 +40,8 @@ def app(name, *mounts, networks=(), volumes=(), shares=(), replicate="", **servi
         (app("x"), app("y", network_mode="container:vpn"), False),
         (app("x", volumes=[{"name": "films"}]), app("y", volumes=[{"name": "films", "external": True}]), True),
         (app("x", volumes=[NAS]), app("y", volumes=[NAS]), False),
+        (app("x", address=ADDRESS), app("y", address=ADDRESS), True),
+        (app("x", address=ADDRESS), app("y", address="192.168.1.54"), False),
         (app("x", MEDIA), app("y", MEDIA), True),
         (app("x", MEDIA), app("y", bind("/srv/media/films", read_only=True)), True),
         (app("x", MEDIA), app("y", bind("/srv/media2")), False),
@@ -107,3 +110,13 @@ def test_the_owner_can_part_a_path_but_not_a_network():
 def test_the_neighbour_of_a_replicated_app_is_warned():
     found = neighbours(app("x", networks=["mqtt?"]), m=app("y", networks=["mqtt"], replicate=AUTO))
     assert check_neighbours("x", None, "m", found)
+
+
+def test_an_address_is_never_newly_shared_across_nodes():
+    version = app("x", networks=["mqtt?"], address=ADDRESS)
+    other = app("y", networks=["mqtt"], address=ADDRESS)
+    assert len(groups.partition([app("x", address=ADDRESS), other])) == 1
+    with pytest.raises(Refused, match=ADDRESS):  # although their network is parted already
+        check_neighbours("x", app("x", networks=["mqtt?"]), "a", neighbours(version, b=other))
+    (warning,) = check_neighbours("x", version, "a", neighbours(version, b=other))  # as after a restore
+    assert "rpiomega move y --to a" in warning

@@ -492,6 +492,28 @@ def test_the_question_needs_a_terminal_and_the_ingress_then_gets_the_labels(load
     assert compose.converted_problems(app.convert(project).version.to_text()) == []
 
 
+def test_the_nodes_address_is_the_default_answer(load, monkeypatch):
+    with pytest.raises(question.Undecided, match="reverse proxy") as undecided:
+        question.settle(load(ONE_FILE), "", {}, "", default="192.168.1.11")
+    with pytest.raises(BadInput):
+        undecided.value.ask(Session())
+    assert undecided.value.ask(Session(yes=True)) == "192.168.1.11"
+
+    stdin = io.StringIO("\n")
+    stdin.isatty = lambda: True
+    monkeypatch.setattr(sys, "stdin", stdin)
+    assert undecided.value.ask(Session()) == "192.168.1.11"
+
+
+def test_a_proxy_that_an_import_has_left_on_its_node_stays_without_a_question(load):
+    project = load(ONE_FILE)
+    containers = [ProjectService(project, name) for name in project.services]
+    override = overrides.keeping_on_node(*recognition.find(containers), Household(containers)).files["home"]
+    project = load(ONE_FILE, **{"import.yaml": compose_file.dumps(override)})
+    assert not project.address
+    assert question.guard_logins(question.settle(project, "", {}, ""), {}, "").keeps_ports
+
+
 def test_a_proxy_at_its_own_address_keeps_its_ports_beside_a_named_service(load):
     text = ONE_FILE.replace("image: blog,", "image: blog, x-ingress: {name: blog, port: 80},")
     project = question.settle(load(f"{text}x-address: 192.168.1.21"), "", {}, "").project

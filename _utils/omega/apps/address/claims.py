@@ -10,7 +10,7 @@ import contextlib
 import glob
 import json
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass, field
 
 from omega.apps.model import naming
@@ -52,6 +52,23 @@ class AddressClaim:
                     ports.setdefault(port.get("protocol", "tcp"), []).append(str(port["published"]))
         uses_host_network = any(service.get("network_mode") == "host" for service in version.services.values())
         return cls(version.address, bool(version.replicate), ports, bool(version.forwards), uses_host_network)
+
+    @classmethod
+    def combined(cls, claims: Sequence[AddressClaim]) -> AddressClaim:
+        """Return one claim for those of the apps that share an address."""
+        ports: dict[str, list[str]] = {}
+        for claim in claims:
+            for protocol, published in claim.ports.items():
+                ports.setdefault(protocol, []).extend(published)
+        # Such an app may be a proxy, from which the routes of another would take the ports 80 and 443.
+        may_serve_web = any(claim.uses_host_network and not claim.has_routes for claim in claims)
+        return cls(
+            claims[0].address,
+            needs_lease=any(claim.needs_lease for claim in claims),
+            ports=ports,
+            has_routes=any(claim.has_routes for claim in claims) and not may_serve_web,
+            uses_host_network=any(claim.uses_host_network for claim in claims),
+        )
 
     @property
     def id(self) -> str:
@@ -96,7 +113,7 @@ def acquire(version: AppVersion, wait: Callable[[str, Callable[[], bool], float]
 
 
 def withdraw(app: str) -> None:
-    """Have the daemon remove the address of an app from this node."""
+    """Have the daemon close the ports of an app, and remove its address unless another app claims that."""
     files.remove(_claim_file(app))
     files.remove(_answer_file(app))
 
@@ -119,14 +136,12 @@ def problem(app: str) -> Failure | None:
     return None
 
 
-def probe(app: str, address: str, node_address: str) -> str:
+def probe(address: str, node_address: str) -> str:
     """Return why an app on this node cannot get an address, or "". Changes nothing, and takes up to 5 seconds."""
-    claim = read(app)
-    if claim and claim.address == address and not _cause(app):  # as after an interrupted deployment
-        return ""
     try:
-        if any(entry.address == address for entry in interface.addresses()):
-            return "the node already uses it"
+        for entry in interface.addresses():
+            if entry.address == address:  # an app has it if it is shared, or after an interrupted deployment
+                return "" if entry.is_of_app else "the node already uses it"
         lan = interface.find(node_address)
         if not lan:
             return NO_LINK

@@ -82,7 +82,7 @@ class AddressHolder:
                 causes[app] = "it belongs to the ingress"
             elif claim.address in of_node:
                 causes[app] = "the node already uses it"
-            elif owner != app:
+            elif owner != app and (claim.needs_lease or claimed[owner].needs_lease):  # the fence would remove it
                 causes[app] = f"it is in use by the app {owner}"
             elif not lifetime(app, claim):
                 causes[app] = NO_LEASE
@@ -107,8 +107,9 @@ class AddressHolder:
     def _probe(self, lan: Interface, missing: dict[str, AddressClaim]) -> dict[str, str]:
         if not missing:
             return {}
-        holders = arp.quick_probe(lan.name, lan.mac, [claim.address for claim in missing.values()], PROBE_TIME)
-        return {self._owners[address]: f"it is in use by {mac}" for address, mac in holders.items()}
+        holders = arp.quick_probe(lan.name, lan.mac, sorted({claim.address for claim in missing.values()}), PROBE_TIME)
+        refused = {app: claim for app, claim in missing.items() if claim.address in holders}
+        return {app: f"it is in use by {holders[claim.address]}" for app, claim in refused.items()}
 
     def _load(self, commands: str) -> None:
         if commands != self._loaded_rules:

@@ -1,5 +1,5 @@
 """
-The nftables table that makes an app's address lead to that app, and to nothing else on its node.
+The nftables table that makes an address lead to the apps that have it, and to nothing else on its node.
 
 It does not depend on the site's firewall, whose rules apply too. A packet that the app does not take is rejected, and
 so leaves no conntrack entry. That matters for a UDP client that keeps sending while the app starts: NAT is decided only
@@ -59,8 +59,11 @@ def render(claims: Iterable[AddressClaim], node: NodeSettings, lan: Interface) -
     """Return the commands of nft that fill the table."""
     lines = [f"add table {TABLE}"]
     lines += [f"add chain {TABLE} {name} {{ type {hook}; }}" for name, hook in HOOKS.items()]
+    by_address: dict[str, list[AddressClaim]] = {}
     for claim in claims:
-        lines += [f"add rule {TABLE} {rule}" for rule in _rules(claim, node, lan)]
+        by_address.setdefault(claim.address, []).append(claim)
+    for sharing in by_address.values():
+        lines += [f"add rule {TABLE} {rule}" for rule in _rules(AddressClaim.combined(sharing), node, lan)]
     return "\n".join(lines)
 
 

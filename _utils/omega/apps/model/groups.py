@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 
 from omega.apps.model import ownership
@@ -11,6 +12,7 @@ from omega.system import layout
 from omega.system.service_data import DISPOSABLE, NETWORK_FILE_SYSTEMS, within
 
 _ON_EVERY_NODE = {"bridge", "host", "none"}  # Docker's own networks
+_PORT_RANGE = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?")
 
 
 def tie(first: AppVersion, second: AppVersion) -> str:
@@ -20,6 +22,8 @@ def tie(first: AppVersion, second: AppVersion) -> str:
 
 def docker_tie(first: AppVersion, second: AppVersion) -> str:
     """Return `tie` without the paths, which the owner may mean to be two folders on two nodes."""
+    if share_address(first, second):
+        return f"the address {first.address}"
     if networks := _networks(first) & _networks(second):
         return f"the network {min(networks)}"
     if volumes := (first.names("volumes") & second.names("volumes")) - _shares(first) - _shares(second):
@@ -27,6 +31,30 @@ def docker_tie(first: AppVersion, second: AppVersion) -> str:
     if containers := _joined_containers(first, second) | _joined_containers(second, first):
         return f"the container {min(containers)}"
     return ""
+
+
+def share_address(first: AppVersion, second: AppVersion) -> bool:
+    """Return whether two apps have the same address, which only one node can hold."""
+    return bool(first.address) and first.address == second.address
+
+
+def at_same_address(version: AppVersion, versions: Iterable[AppVersion]) -> list[AppVersion]:
+    """Return the other apps that have an app's address."""
+    return [other for other in versions if other.name != version.name and share_address(version, other)]
+
+
+def ports_at_address(version: AppVersion) -> set[tuple[int, str]]:
+    """Return (number, protocol) of each port that an app publishes at its address."""
+    if not version.address:
+        return set()
+    found: set[tuple[int, str]] = set()
+    for service in version.with_bound_ports().services.values():
+        for port in service.get("ports", []):
+            match = _PORT_RANGE.fullmatch(str(port.get("published")))
+            if match and port["host_ip"] == version.address:
+                numbers = range(int(match[1]), int(match[2] or match[1]) + 1)
+                found.update((number, port.get("protocol", "tcp")) for number in numbers)
+    return found
 
 
 def partition(versions: Iterable[AppVersion]) -> list[list[AppVersion]]:
@@ -84,9 +112,12 @@ def _shares(version: AppVersion) -> set[str]:
 
 
 def _shared_names(version: AppVersion) -> set[str]:
-    """Return the keys of the networks and volumes through which an app may be tied to another."""
-    volumes = version.names("volumes") - _shares(version)
-    return {*(f"networks:{name}" for name in _networks(version)), *(f"volumes:{name}" for name in volumes)}
+    """Return the keys of the networks, volumes and address through which an app may be tied to another."""
+    keys = {f"networks:{name}" for name in _networks(version)}
+    keys |= {f"volumes:{name}" for name in version.names("volumes") - _shares(version)}
+    if version.address:
+        keys.add(f"address:{version.address}")
+    return keys
 
 
 def _container_keys(version: AppVersion) -> set[str]:

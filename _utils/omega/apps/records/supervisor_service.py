@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from omega.apps.address import local_names
 from omega.apps.model import naming
 from omega.apps.records.record_store import AppRecord
 from omega.system import routes
@@ -52,7 +53,7 @@ def spec(record: AppRecord, is_remote: bool = False) -> dict[str, Any]:
         task["RestartPolicy"] = {"Condition": "any", "Delay": SECOND}
     return {
         "Name": name_of(app),
-        "Labels": {**record.routes.labels, **own_labels},
+        "Labels": {**record.routes.labels, **own_labels, **local_names.labels(version)},
         "TaskTemplate": task,
         "Mode": {"Replicated": {"Replicas": 1}},
         "UpdateConfig": {"Parallelism": 1, "Order": "start-first", "Monitor": SECOND},

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field, replace
 
-from omega.apps.model import ownership, read_only_backups
+from omega.apps.address import local_names
+from omega.apps.model import groups, ownership, read_only_backups
 from omega.apps.model.version import AppVersion
 from omega.apps.records.record_store import ADDRESS_PERMISSION, PUBLIC_PERMISSION, AppRecord, StackRecord
 from omega.plans.deploy import paths_without_use, with_known_uses
@@ -151,6 +152,18 @@ def _warnings(spec: Spec, facts: ClusterFacts, node: NodeFacts) -> Iterator[str]
         yield from (f"warning: {error}" for error in _image_errors(node).values())
 
 
+def _sharing_notes(version: AppVersion, facts: ClusterFacts, old: AppVersion | None) -> Iterator[str]:
+    """Yield what follows if an app is about to get the address of others."""
+    others = groups.at_same_address(version, [record.version for record in facts.apps.values()])
+    if not others or (old and groups.share_address(old, version)):
+        return
+    names = ", ".join(sorted(other.name for other in others))
+    yield f"{version.name} shares the address {version.address} with {names}: they run on one node, and move together"
+    for other in others:
+        if other.forwards and local_names.of_app(other, others) and not local_names.of_app(other, [version]):
+            yield f"the .local names of {other.name} will lead to the ingress; its ports stay at {version.address}"
+
+
 def _notes(spec: Spec, facts: ClusterFacts, node: NodeFacts) -> Iterator[str]:
     project = spec.project
     if isinstance(spec.converted, stack.Stack):
@@ -159,6 +172,7 @@ def _notes(spec: Spec, facts: ClusterFacts, node: NodeFacts) -> Iterator[str]:
         yield from (f"{feature}, but an app runs on one node" for feature in swarm_features(project, facts)[:1])
         yield from project.notes
         yield from spec.converted.notes
+        yield from _sharing_notes(spec.converted.version, facts, node.old)
         local = [error for image, error in _image_errors(node).items() if image in node.images.pins]
         yield from (f"using {node.node}'s copy of {error.message}" for error in local)
     yield from container_tools.notes(project)

@@ -169,7 +169,7 @@ def _probe_address(cluster: Cluster, record: AppRecord, previous: AppRecord | No
     node = record.node
     if not address or node in cluster.site.remote or (previous and previous.version.address == address):
         return ""
-    return cluster.query(node, claims.probe, record.version.name, address, cluster.site.addresses[node])
+    return cluster.query(node, claims.probe, address, cluster.site.addresses[node])
 
 
 def _logins(cluster: Cluster, spec: Spec, previous: AppRecord | None) -> dict[str, Any]:

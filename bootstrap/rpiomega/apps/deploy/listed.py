@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from omega.apps.records.record_store import AppRecord, DeploymentRecord
 from omega.system.errors import Failure
 from rpiomega.apps import records
-from rpiomega.apps.deploy import deployed_files, listing, run, stored_sources
+from rpiomega.apps.cluster import SshCluster
+from rpiomega.apps.deploy import deployed_files, listing, proxy, run, stored_sources, takeover
 from rpiomega.apps.deploy.spec import DeployRequest
 from rpiomega.apps.project import compose
 from rpiomega.apps.project.compose import Project
@@ -57,6 +58,33 @@ def deploy(session: Session, arguments: ProjectArguments, request: DeployRequest
         )
 
 
+def deploy_several(session: Session, names: Sequence[str], request: DeployRequest) -> None:
+    """Deploy some listed apps with the same options, up to the first that fails or that the owner declines.
+
+    :raises BadInput: one is not listed, or they cannot share the address of the request; or as `run.deploy`
+    """
+    if unknown := [name for name in names if name not in session.site.apps]:
+        raise BadInput(f"{session.site_file} does not list {', '.join(unknown)}", "deploy each of these by its file")
+    if request.address not in ("", compose.OFF):
+        cluster = SshCluster(session)
+        deployed = {name: record for name, record in cluster.read_app_records().items() if name in names}
+        nodes = {name: cluster.placement.holder(name) or record.node for name, record in deployed.items()}
+        versions = [record.version for record in deployed.values()]
+        if problem := next(takeover.problems(versions, nodes, request.address), ""):
+            raise BadInput(problem, "then run the same command again")
+    for name in names:
+        project = listing.load(session, name, session.site.apps[name])
+        if not run.deploy(session, project, _for_one_of_many(project, request)):
+            return
+
+
+def _for_one_of_many(project: Project, request: DeployRequest) -> DeployRequest:
+    """The address of --proxy is meant only for the project that has the proxy."""
+    if request.proxy in ("", proxy.INGRESS) or proxy.has_proxy(project):
+        return request
+    return replace(request, proxy="")
+
+
 def deploy_all(session: Session, request: DeployRequest) -> None:
     """Deploy the listed apps that have changed, in their order. Raise Refused at the end if any has failed."""
     session.require_swarm()
@@ -90,7 +118,7 @@ def _deploy_if_changed(
         if not session.dry_run:
             deployed_files.remember(session, name, listing.file_digests(session, project))
         return True
-    return run.deploy(session, project, request)
+    return run.deploy(session, project, _for_one_of_many(project, request))
 
 
 def _load(session: Session, arguments: ProjectArguments) -> Project:

@@ -33,32 +33,50 @@ def is_answer(text: str) -> bool:
 
 
 class Undecided(BadInput):
-    """The question about a proxy, which is an error unless the owner is asked. --yes is no answer."""
+    """The question about a proxy, which is an error unless the owner is asked.
 
-    def __init__(self, proxy: Proxy, takeover: Handover) -> None:
-        hint = f"add `--proxy ADDRESS` to keep it at an unused address of your network, or `--proxy {INGRESS}`"
+    :param default: the address of the node on which it will run, if that is known. Without it, --yes is no answer
+    """
+
+    def __init__(self, proxy: Proxy, takeover: Handover, default: str = "") -> None:
+        place = f"its node's address ({default})" if default else "an address of your network"
+        hint = f"add `--proxy ADDRESS` to keep it at {place}, or `--proxy {INGRESS}`"
         cause = f"{proxy} is a reverse proxy, and so is the cluster's ingress"
         super().__init__(cause, f"{hint} to replace it (`rpiomega help proxy`)")
         self._routes = describe(takeover)
+        self._default = default
 
     def ask(self, session: Session) -> str:
         """Show what the ingress would do with the proxy's routes, and return the owner's value of --proxy."""
         session.say(f"{self.message}. You can keep yours, or let the ingress serve:", *self._routes)
+        if session.yes and self._default:
+            return self._default
         if session.yes or not sys.stdin.isatty():
             raise self
+        prompt = f"The address at which to keep it, or `{INGRESS}` to replace it"
         answer = ""
         while not is_answer(answer):
-            answer = click.prompt(f"An unused address at which to keep it, or `{INGRESS}` to replace it").strip()
+            answer = click.prompt(prompt, default=self._default or None).strip()
         return answer
 
 
 @dataclass(frozen=True)
 class Outcome:
-    """A project as the answer about its proxy leaves it. `routes`: the lines about those that the ingress takes."""
+    """A project as the answer about its proxy leaves it.
+
+    :param routes: the lines about those that the ingress takes
+    :param keeps_ports: it has a proxy that stays, from which no name may take the ports 80 and 443
+    """
 
     project: Project
     warnings: Sequence[str] = ()
     routes: Sequence[str] = ()
+    keeps_ports: bool = False
+
+
+def has_proxy(project: Project) -> bool:
+    """Return whether a project has a proxy that the owner is asked about."""
+    return any(proxy.competes_with_ingress for proxy in recognition.find(_containers(project)))
 
 
 def require_readable(proxies: Iterable[Proxy]) -> None:
@@ -78,12 +96,15 @@ def describe(takeover: Handover) -> list[str]:
     return lines or ["  no routes were found"]
 
 
-def settle(project: Project, answer: str, taken: Mapping[str, str], domain: str, is_decided: bool = False) -> Outcome:
+def settle(
+    project: Project, answer: str, taken: Mapping[str, str], domain: str, is_decided: bool = False, default: str = ""
+) -> Outcome:
     """Return what the answer about its proxy makes of a project.
 
-    :param project: with the address that it will have, which counts as an answer
+    :param project: with the address that it will have, which counts as an answer, as does a proxy that declines a name
     :param answer: the value of --proxy, or ""
     :param is_decided: without an answer the proxy stays, because another option says where its ports go
+    :param default: as for `Undecided`
     :param taken: {name without .local: its owner}
     :raises Undecided: the project needs an answer
     :raises BadInput: the answer does not fit the project
@@ -98,8 +119,9 @@ def settle(project: Project, answer: str, taken: Mapping[str, str], domain: str,
     household = Household(containers, taken=taken, domain=domain, proxies=found)
     proxy = proxies[0]
     takeover = handover.take_over(proxy, household)
-    if not (answer or project.address or is_decided):
-        raise Undecided(proxy, takeover)
+    declines_name = ingress.declines_name(proxy.container.service)
+    if not (answer or project.address or declines_name or is_decided):
+        raise Undecided(proxy, takeover, default)
 
     if answer != INGRESS:
         if routes.NETWORK in proxy.container.networks:
@@ -108,7 +130,7 @@ def settle(project: Project, answer: str, taken: Mapping[str, str], domain: str,
         plan = handover.keep(household)
         if (answer or project.address) and routes.EXTENSION not in proxy.container.service:
             plan.set(proxy.container, routes.EXTENSION, routes.NONE)  # a name would replace its ports
-        return Outcome(_changed(project, plan), [*plan.warnings()])
+        return Outcome(_changed(project, plan), [*plan.warnings()], keeps_ports=declines_name)
     require_readable([proxy])
     if len(project.services) == 1:
         hint = "`rpiomega import` moves the routes to their apps; or give each an x-ingress (`rpiomega help proxy`)"
@@ -152,7 +174,8 @@ def guard_logins(outcome: Outcome, recorded: Mapping[str, DeploymentRecord], dom
                     plan.withhold_name(sharing, "that would bypass the login in its labels")
         if is_served and names.own_names(project, domain):  # it does not miss the name
             plan.unnamed.pop(container, None)
-    return Outcome(replace(_changed(project, plan), notes=notes), [*warnings, *plan.warnings()], outcome.routes)
+    guarded = replace(_changed(project, plan), notes=notes)
+    return replace(outcome, project=guarded, warnings=[*warnings, *plan.warnings()])
 
 
 def _ingress_labels(records: Iterable[DeploymentRecord]) -> list[Mapping[str, str]]:

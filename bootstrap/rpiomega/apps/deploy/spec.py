@@ -166,7 +166,7 @@ def resolve(project: Project, kind: str, request: DeployRequest, facts: ClusterF
         request = _with_proxy_answer(request, facts)
     configured = _with_options(project, request, facts)
     outcome = _settle_proxy(configured, request, facts) if kind == APP else proxy.Outcome(configured)
-    name_plan = _plan_name(outcome.project, kind, request, facts)
+    name_plan = _plan_name(outcome, kind, request, facts)
     routed = name_plan.project
     compose.refuse(routed, permissions.problems(routed))  # before anything reads the files
 
@@ -196,10 +196,24 @@ def resolve(project: Project, kind: str, request: DeployRequest, facts: ClusterF
 
 
 def _with_proxy_answer(request: DeployRequest, facts: ClusterFacts) -> DeployRequest:
+    for node in facts.site.home_nodes.values():
+        if request.proxy == node.address:
+            return _at_address_of(node.name, request)
     if request.proxy not in ("", proxy.INGRESS):
         return replace(request, address=request.proxy)
     previous = facts.apps.get(facts.name)
     return replace(request, proxy=proxy.INGRESS) if previous and previous.replaces_proxy else request
+
+
+def _at_address_of(node: str, request: DeployRequest) -> DeployRequest:
+    """Return the options, which are all remembered, that keep a proxy's ports at its node's own address."""
+    if request.node not in ("", node):
+        cause = f"--proxy {request.proxy} is the address of {node}, but the app is to run on {request.node}"
+        raise BadInput(cause, f"give the address of {request.node}, or add --node {node}")
+    if request.ingress not in ("", names.NONE):
+        cause = f"--ingress {request.ingress} would take the ports 80 and 443 from the proxy"
+        raise BadInput(cause, f"add `--ingress {names.NONE}`, and name the other services with `{routes.EXTENSION}`")
+    return replace(request, node=node, ingress=names.NONE, address=OFF, proxy="")
 
 
 def _with_options(project: Project, request: DeployRequest, facts: ClusterFacts) -> Project:
@@ -218,11 +232,13 @@ def _settle_proxy(project: Project, request: DeployRequest, facts: ClusterFacts)
         return proxy.Outcome(project)
     domain = facts.site.ingress.domain
     is_decided = _is_worker(facts.site, request.node) or bool(request.ingress or facts.previous)
-    outcome = proxy.settle(project, request.proxy, facts.taken, domain, is_decided)
+    node = facts.site.home_nodes.get(request.node)
+    outcome = proxy.settle(project, request.proxy, facts.taken, domain, is_decided, node.address if node else "")
     return proxy.guard_logins(outcome, facts.records, domain)
 
 
-def _plan_name(project: Project, kind: str, request: DeployRequest, facts: ClusterFacts) -> names.NamePlan:
+def _plan_name(outcome: proxy.Outcome, kind: str, request: DeployRequest, facts: ClusterFacts) -> names.NamePlan:
+    project = outcome.project
     site = facts.site
     previous = facts.previous
     if not site.ingress.address:
@@ -237,6 +253,7 @@ def _plan_name(project: Project, kind: str, request: DeployRequest, facts: Clust
         is_import = bool(request.original)  # its clients know those ports
         keeps_ports = _is_worker(site, request.node) or had_ports or is_import
     option = names.NameOption.parse(request.ingress or _remembered_ingress(facts))
+    has_kept_proxy = outcome.keeps_ports or proxy.keeps_ports(project)
     name_facts = names.NameFacts(
         option,
         remembered=previous.web_port if previous else None,
@@ -244,7 +261,7 @@ def _plan_name(project: Project, kind: str, request: DeployRequest, facts: Clust
         taken=facts.taken,
         domain=site.ingress.domain,
         is_stack=kind == STACK,
-        keeps_ingress_ports=proxy.keeps_ports(project) or (keeps_ports and option.name in ("", names.NONE)),
+        keeps_ingress_ports=has_kept_proxy or (keeps_ports and option.name in ("", names.NONE)),
         is_restricted=names.restriction_of(site),
     )
     return names.plan_name(project, name_facts)
@@ -321,7 +338,8 @@ def _problems(spec: Spec, facts: ClusterFacts) -> Iterator[str]:
     yield from spec.builds.problems
     yield from spec.converted.problems
     if project.address:
-        yield from address.problems(facts.site, project.name, project.address, facts.apps)
+        yield from address.problems(facts.site, project.address)
     if isinstance(spec.record, AppRecord):
+        yield from address.sharing_problems(spec.record.version, [other.version for other in facts.apps.values()])
         previous = facts.apps.get(project.name)
         yield from replication.problems(facts.site, spec.record.version, previous.version if previous else None)

@@ -66,6 +66,14 @@ def keeping(proxy: Proxy | None, household: Household, address: str = "") -> Ove
     return result
 
 
+def keeping_on_node(proxy: Proxy, household: Household) -> Overrides:
+    """Return the overrides for a proxy that stays at its node's own address. A name would replace its ports."""
+    result = keeping(proxy, household)
+    if routes.EXTENSION not in proxy.container.service:
+        result.service(proxy.container)[routes.EXTENSION] = routes.NONE
+    return result
+
+
 def replacing(proxy: Proxy, household: Household) -> Overrides:
     """Return the overrides for a proxy that the ingress replaces."""
     result = Overrides(handover.take_over(proxy, household))

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from omega.apps.model.naming import ADDRESS_LABEL
+from omega.apps.address.local_names import of_service
 from omega.system import routes
 from rpiomega.health.verify.suite.desired import is_remote
 
@@ -28,8 +28,9 @@ def local_names(host, site, node):
         pytest.skip("only the managers of a site with ingress.address publish names")
     command = "docker service ls --quiet | xargs --no-run-if-empty docker service inspect --format '{{json .Spec}}'"
     addresses = {}
-    for spec in map(json.loads, host.check_output(command).splitlines()):
-        address = (spec.get("Labels") or {}).get(ADDRESS_LABEL, site["ingress"]["address"])
+    specs = [json.loads(line) for line in host.check_output(command).splitlines()]
+    for spec in specs:
+        address = of_service(spec, specs) or site["ingress"]["address"]
         addresses |= {name: address for name in routes.hosts(spec) if name.endswith(".local")}
     return addresses
 
