@@ -28,8 +28,9 @@ from rpiomega.remote.session import Session
 def import_projects(session: Session, node: str | None, **given: Any) -> None:
     """Bring the Compose projects of a Docker host into the cluster.
 
-    HOST may be a node; default: all its running projects. Shows one table, and asks once. Each project is copied while
-    it runs, stopped, and started with the same images. If it does not answer as before, its original is started again.
+    HOST may be a node. A PROJECT may also be a container from `docker run`; default: those that run. Shows one table,
+    and asks once. Each project is copied while it runs, stopped, and started with the same images and settings. If it
+    does not answer as before, its original is started again.
 
     The originals are only stopped. The projects' files are saved under apps/ in the site folder. After an interruption,
     run the same command again.

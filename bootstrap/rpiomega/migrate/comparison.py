@@ -16,13 +16,11 @@ from rpiomega.migrate.translation import Section
 
 COUNT = "Containers"  # the key of a service that has too many
 # A container gets these from its image, unless it has its own (moby, daemon/commit.go: merge).
-_INHERITED = re.compile(
-    r"Config\.(Cmd|Entrypoint|StopSignal|User|WorkingDir|(Env|ExposedPorts|Healthcheck|Labels)\..*)"
-)
+INHERITED = re.compile(r"Config\.(Cmd|Entrypoint|StopSignal|User|WorkingDir|(Env|ExposedPorts|Healthcheck|Labels)\..*)")
 _OF_THE_HOST = ("IPAM.", "Options.com.docker.network.driver.mtu=")  # in a network that does not name them
-_SHORT_ID = re.compile("[0-9a-f]{12}")  # also an earlier container's: Watchtower copies it to the next
+SHORT_ID = re.compile("[0-9a-f]{12}")  # also an earlier container's: Watchtower copies it to the next
 # {key: the values that dockerd chooses by its version and its kernel, if a service names none}
-_CHOSEN_BY_DOCKER = {
+CHOSEN_BY_DOCKER = {
     "HostConfig.CgroupnsMode": ("host", "private"),
     "HostConfig.IpcMode": ("private", "shareable"),
     "HostConfig.LogConfig.Type": ("journald", "json-file", "local"),
@@ -62,6 +60,7 @@ def compare(original: Original, model: Section, images: Mapping[str, Image] | No
             _align_names(running, planned, container, service, original.name)
             _align_aliases(running, planned, container, service)
             _align_references(running, planned, services)
+            _align_bridge(running, planned, original.name)
             _align_defaults(running, planned, service)
             _align_mounts(running, planned)
             _add_definitions(running, planned, container, model)
@@ -72,7 +71,7 @@ def compare(original: Original, model: Section, images: Mapping[str, Image] | No
 
 
 def _planned(service: Section, model: Section, image: Image) -> Settings:
-    inherited = {key: value for key, value in image.settings.items() if _INHERITED.fullmatch(key)}
+    inherited = {key: value for key, value in image.settings.items() if INHERITED.fullmatch(key)}
     if service.get("entrypoint") is not None:
         inherited.pop("Config.Entrypoint", None)
     if service.get("entrypoint"):
@@ -95,6 +94,17 @@ def _between_replicas(name: str, containers: list[OriginalContainer]) -> Iterato
             yield Difference(name, f"Mounts.{target}", sorted(found), [min(found)])
 
 
+def has_usual_name(container: OriginalContainer, project: str) -> bool:
+    """Return whether Compose has chosen a container's name."""
+    return bool(re.fullmatch(rf"{re.escape(project)}[-_]{re.escape(container.service)}[-_][0-9]+", container.name))
+
+
+def chosen_aliases(aliases: list[str], container: OriginalContainer) -> list[str]:
+    """Return the aliases of a container in a network, without those that it gets anyway."""
+    own = {container.name, container.service, *container.settings.get("Config.Hostname", [])}
+    return sorted(alias for alias in set(aliases) - own if not SHORT_ID.fullmatch(alias))
+
+
 # Each of the following functions changes both sides, so that two spellings of one setting become equal.
 
 
@@ -102,14 +112,13 @@ def _align_names(
     running: Settings, planned: Settings, container: OriginalContainer, service: Section, project: str
 ) -> None:
     """Docker and Compose give a container a name and a host name by themselves."""
-    usual = re.fullmatch(rf"{re.escape(project)}[-_]{re.escape(container.service)}[-_][0-9]+", container.name)
-    if "container_name" in service or not usual:
+    if "container_name" in service or not has_usual_name(container, project):
         running["Name"] = [container.name]
         planned["Name"] = [service.get("container_name", "")]
 
     hostname = "".join(running.get("Config.Hostname", []))
     shares_names = re.match("host$|container:|service:", service.get("network_mode", "")) or service.get("uts")
-    if "hostname" not in service and (shares_names or _SHORT_ID.fullmatch(hostname)):
+    if "hostname" not in service and (shares_names or SHORT_ID.fullmatch(hostname)):
         running.pop("Config.Hostname", None)
     if "domainname" not in service and shares_names:
         running.pop("Config.Domainname", None)
@@ -122,13 +131,11 @@ def _align_names(
 
 def _align_aliases(running: Settings, planned: Settings, container: OriginalContainer, service: Section) -> None:
     """A container's own names are among its aliases, and its links are listed once for each network."""
-    own = {container.name, container.service, *container.settings.get("Config.Hostname", [])}
     for side in (running, planned):
         links = side.pop("HostConfig.Links", [])
         for key in [key for key in side if key.startswith("Networks.")]:
             if key.endswith(".Aliases"):
-                aliases = set(side[key]) - own
-                side[key] = sorted(alias for alias in aliases if not _SHORT_ID.fullmatch(alias))
+                side[key] = chosen_aliases(side[key], container)
             elif key.endswith(".Links"):
                 links = [*links, *side.pop(key)]
         side["HostConfig.Links"] = sorted({re.split("[:/]", link)[-1] for link in links})
@@ -144,17 +151,24 @@ def _align_references(running: Settings, planned: Settings, services: Mapping[st
             side[key] = sorted(services.get(entry, entry) for entry in side.get(key, []))
 
 
+def _align_bridge(running: Settings, planned: Settings, project: str) -> None:
+    """An app has its own network in place of Docker's default bridge, which `findings` prints."""
+    own = f"Networks.{project}_default"
+    if "Networks.bridge" in running and own in planned:
+        running[own] = running.pop("Networks.bridge")
+
+
 def _align_defaults(running: Settings, planned: Settings, service: Section) -> None:
     """Docker fills in what a service leaves open."""
-    for key, values in _CHOSEN_BY_DOCKER.items():
+    for key, values in CHOSEN_BY_DOCKER.items():
         if not planned.get(key) and "".join(running.get(key, [])) in values:
             del running[key]
     for key in [key for key in running if key.startswith("HostConfig.LogConfig.Config.max-")]:
         planned.setdefault(key, running[key])  # how much of the log is kept is in daemon.json
-    memory = _number(running, "HostConfig.Memory")
-    if "HostConfig.MemorySwap" not in planned and _number(running, "HostConfig.MemorySwap") in (-1, 2 * memory):
+    memory = number(running, "HostConfig.Memory")
+    if "HostConfig.MemorySwap" not in planned and number(running, "HostConfig.MemorySwap") in (-1, 2 * memory):
         running.pop("HostConfig.MemorySwap", None)
-    if math.isclose(_number(running, "HostConfig.NanoCpus"), _number(planned, "HostConfig.NanoCpus"), rel_tol=1e-6):
+    if math.isclose(number(running, "HostConfig.NanoCpus"), number(planned, "HostConfig.NanoCpus"), rel_tol=1e-6):
         planned["HostConfig.NanoCpus"] = running.get("HostConfig.NanoCpus", [])  # Compose computes with 32 bits
     for side in (running, planned):
         if side.get("Config.Entrypoint") == [""]:
@@ -172,7 +186,7 @@ def _align_defaults(running: Settings, planned: Settings, service: Section) -> N
     planned["Config.MacAddress"] = sorted(named)
 
 
-def _number(settings: Settings, key: str) -> int:
+def number(settings: Settings, key: str) -> int:
     """Return 0 for a setting that is no number."""
     text = "".join(settings.get(key, []))
     return int(text) if re.fullmatch("-?[0-9]{1,20}", text) else 0

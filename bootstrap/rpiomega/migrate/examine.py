@@ -36,7 +36,7 @@ from rpiomega.apps.project import compose, names
 from rpiomega.apps.project.app import convert
 from rpiomega.apps.project.compose import Project
 from rpiomega.errors import BadInput, Refused
-from rpiomega.migrate import data, fetch, findings, override
+from rpiomega.migrate import data, fetch, findings, override, running_values
 from rpiomega.migrate.candidate import Candidate, OldHost
 from rpiomega.migrate.destination import Destination
 from rpiomega.migrate.proxy import ProxyImport
@@ -65,7 +65,7 @@ class Examination:
         self.host = host
         self.request = request
         self._site_folder = scratch.resolve() / "site"
-        self._mirror = fetch.Mirror(cluster, host.name, scratch.resolve() / "host")
+        self._mirrors = scratch.resolve() / "host"
         self._deployed = cluster.read_records()
         self._examined = {original.name: _ids(original) for original in host.survey.projects}
         self._users = _index_by_data(host.survey)
@@ -112,7 +112,9 @@ class Examination:
             if deployed and not (candidate.is_resumed and self._is_from_an_import(deployed.source)):
                 hint = f"remove that with `rpiomega rm {original.name}`, which keeps its data, or rename the project"
                 raise BadInput(f"the cluster already has an app or a stack {original.name}", hint)
-            candidate.files, project = fetch.fetch_project(self._mirror, original)
+            candidate.files, project = self._fetch(original)
+            candidate.notes += candidate.files.notes
+            project = running_values.carry_over(candidate, candidate.files, project)
             self._read_data(candidate, project)
             override.complete(candidate, candidate.files, project)
             findings.add(candidate, project)
@@ -122,6 +124,10 @@ class Examination:
             candidate.project = project
         return candidate
 
+    def _fetch(self, original: Original) -> tuple[fetch.ProjectFiles, Project]:
+        folder = self._mirrors / f"{original.name}.files"
+        return fetch.fetch_project(fetch.Mirror(self.cluster, self.host.name, folder), original)
+
     def _read_others(self, relevant: Collection[Original]) -> list[Candidate]:
         """Return the projects of earlier imports, and a stopped proxy: its logins may be those of the candidates."""
         names = {original.name for original in relevant}
@@ -129,7 +135,7 @@ class Examination:
         others = [other for other in others if other.is_proxy or self.is_imported(other.original)]
         for other in others:
             with _noting_problems(other):
-                _, other.project = fetch.fetch_project(self._mirror, other.original)
+                _, other.project = self._fetch(other.original)
         return others
 
     def _is_handed_over(self, original: Original) -> bool:

@@ -7,8 +7,10 @@ import contextlib
 import itertools
 import os
 import posixpath
+import re
+import tempfile
 from collections.abc import Collection, Iterable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
@@ -17,16 +19,20 @@ import yaml
 from omega.apps.migrate import survey
 from omega.apps.migrate.survey import Original
 from omega.plans.cluster import Cluster
-from omega.system import compose_file, files, units
+from omega.system import files, units
 from omega.system.service_data import within
 from rpiomega.apps.project import compose, inputs, literal_values, permissions, sources
 from rpiomega.apps.project.compose import Project
 from rpiomega.errors import BadInput
+from rpiomega.migrate import compose_text, reconstruction
 from rpiomega.migrate.data import IN_FOLDER, DataPath
 
 APPS = "apps"  # in the site folder
 OVERRIDE_FILE = "compose.import.yaml"
 OVERRIDE_HEADER = "# Written by `rpiomega import`, so that {name} runs as it did. See `rpiomega help import`.\n"
+WRITTEN_FILE = "compose.yaml"
+WRITTEN_HEADER = "# Written by `rpiomega import` from the containers of {name}. It is yours to edit.\n"
+NO_ENV_FILE = "# `rpiomega import` has not found this file on the old host. Its variables are in compose.import.yaml.\n"
 MAX_CONTEXT = 50_000_000  # bytes of a build context
 MAX_ANSWER = 4_000_000  # bytes of the files in one answer, and so of one file
 # With these, a host could run its programs in the owner's git, or have it commit the secrets.
@@ -40,6 +46,19 @@ class Mirror:
         self._cluster = cluster
         self._host = host
         self._folder = folder
+        self._own: set[str] = set()
+
+    def emptied(self) -> Mirror:
+        """Return another mirror of the same host, without any file."""
+        return Mirror(self._cluster, self._host, self._folder.with_name(f"{self._folder.name}.emptied"))
+
+    def put(self, path: str, content: bytes, mode: int) -> None:
+        """Write a file that the host lacks or has otherwise, and that `fetch` will not replace. Raise BadInput."""
+        self._own.add(path)
+        try:
+            _write(self.path_of(path), content, mode)
+        except OSError as error:
+            raise BadInput(f"cannot save {path} of {self._host}: {error.strerror}", "rename that there") from None
 
     def path_of(self, path: str) -> Path:
         """Return where the mirror has a path of the host."""
@@ -55,7 +74,7 @@ class Mirror:
         """Copy those of some paths that are files, and return them. Raise BadInput."""
         paths = [path for path in paths if not _OF_GIT.intersection(path.lower().split("/"))]
         found = self._cluster.query(self._host, survey.read_files, paths) if paths else {}
-        for path in found.keys() & set(paths):
+        for path in found.keys() & set(paths) - self._own:
             try:
                 _write(self.path_of(path), base64.b64decode(found[path].content, validate=True), found[path].mode)
             except (ValueError, OSError) as error:  # such as a file below another file
@@ -94,6 +113,7 @@ class ProjectFiles:
     :param places: {path on the host: the path under which it is kept}, which is the same for most
     :param changing: the files that the app writes
     :param written: the paths that its services mount writable, also those of inactive profiles
+    :param notes: for the table, on the files that the import has written or changed
     """
 
     original: Original
@@ -102,10 +122,16 @@ class ProjectFiles:
     changing: set[str] = field(default_factory=set)
     profiles: list[str] = field(default_factory=list)
     written: list[str] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
 
     def add(self, paths: Iterable[str]) -> None:
         """Add files that the mirror has."""
         self.places |= {path: path for path in paths}
+
+    def put(self, path: str, content: bytes, mode: int) -> None:
+        """Add a file of the import's own. Raise BadInput."""
+        self.mirror.put(path, content, mode)
+        self.add([path])
 
     @property
     def folder(self) -> str:
@@ -157,7 +183,7 @@ class ProjectFiles:
         return OVERRIDE_HEADER.format(name=self.original.name)
 
     def _override_text(self, override: dict[str, Any]) -> str:
-        return self._header + yaml.safe_dump(compose_file.escaped(override))
+        return self._header + compose_text.dumps(override)
 
     def for_git_to_ignore(self, override: dict[str, Any]) -> list[str]:
         """Return the paths in the site folder that cover all its files but Compose files without `literal_values`."""
@@ -198,6 +224,16 @@ class ProjectFiles:
         self._require_fetched(project, site_folder)
         return project
 
+    def load_from_mirror(self, override: dict[str, Any] | None = None, profiles: list[str] | None = None) -> Project:
+        """Read the project from the mirror; by default with its own `profiles`. Raise BadInput."""
+        paths = [self.mirror.path_of(path) for path in self.original.files]
+        env_files = [self.mirror.path_of(path) for path in _named_env_files(self.original)]
+        with tempfile.TemporaryDirectory(prefix="rpiomega-") as scratch:
+            if override:
+                paths.append(Path(scratch, OVERRIDE_FILE))
+                paths[-1].write_text(self._override_text(override), encoding="utf-8")
+            return _load(self.original.name, paths, env_files, profiles or self.profiles)
+
     def _require_fetched(self, project: Project, site_folder: Path) -> None:
         """The original has read nothing of this machine, and the import's one question does not cover that."""
         fetched = {site_folder / place for place in self.site_paths().values()}
@@ -211,28 +247,64 @@ class ProjectFiles:
 
 
 def fetch_project(mirror: Mirror, original: Original) -> tuple[ProjectFiles, Project]:
-    """Fetch what Compose reads of a project. Return that, and the project as read from the mirror. Raise BadInput."""
+    """
+    Fetch what Compose reads of a project; if that is gone or cannot be read, write it from the containers.
+
+    :param mirror: one that no other project uses
+    :return: the files, and the project as read from their mirror
+    :raises BadInput: Compose rejects the written file
+    """
+    if original.is_standalone:
+        return _write_project(mirror, original, "it was started with `docker run`")
+    try:
+        return _fetch_project(mirror, original)
+    except BadInput as error:
+        cause = error.message.replace(str(mirror.path_of("/")), "")
+        return _write_project(mirror.emptied(), original, f"its files cannot be used ({cause})")
+
+
+def _fetch_project(mirror: Mirror, original: Original) -> tuple[ProjectFiles, Project]:
     fetched = ProjectFiles(original, mirror)
     fetched.add(mirror.fetch([*original.files, *original.env_files, f"{original.folder}/.env"]))
-    missing = [path for path in (*original.files, *_named_env_files(original)) if path not in fetched.places]
-    if missing or not original.files:
-        cause = f"the file with which it was started is gone: {', '.join(missing) or 'its containers name none'}"
-        raise BadInput(cause, "run `docker compose up -d` in its present folder")
+    if not original.files:
+        raise BadInput("its containers name none")
+    if missing := [path for path in (*original.files, *_named_env_files(original)) if path not in fetched.places]:
+        raise BadInput(f"not found: {', '.join(missing)}")
     _fetch_references(fetched)
 
-    paths = [mirror.path_of(path) for path in original.files]
-    env_files = [mirror.path_of(path) for path in _named_env_files(original)]
-    project = _load(original.name, paths, env_files, [])
+    project = fetched.load_from_mirror()
     created = {container.service for container in original.containers if container.is_active or not original.is_active}
     complete = project
     if "profiles" in project.text or project.inputs:
         with contextlib.suppress(BadInput):  # a service that nobody starts may lack its env file
-            complete = _load(original.name, paths, env_files, ["*"])
+            complete = fetched.load_from_mirror(profiles=["*"])
     fetched.written = [mirror.origin_of(source) or source for source, writes in complete.bind_mounts if writes]
     if created - project.services.keys():
         fetched.profiles = _profiles_of(created, complete)
-        project = _load(original.name, paths, env_files, fetched.profiles)
+        project = fetched.load_from_mirror()
     return fetched, project
+
+
+def _write_project(mirror: Mirror, original: Original, cause: str) -> tuple[ProjectFiles, Project]:
+    """The variables get an env file for each service, so that git can have the Compose file."""
+    path = posixpath.join(original.folder, WRITTEN_FILE)
+    written = ProjectFiles(replace(original, files=[path], env_files=[]), mirror)
+    document = reconstruction.project_of(original)
+    for name, service in document["services"].items():
+        text, rest = compose_text.split_environment(service.pop("environment", {}))
+        if text:
+            written.put(posixpath.join(original.folder, f"{name}.env"), text.encode(), 0o600)
+            service["env_file"] = f"{name}.env"
+        if rest:
+            service["environment"] = rest
+        if "volumes" in service:
+            service["volumes"] = list(map(reconstruction.shortened, service["volumes"]))
+    content = (WRITTEN_HEADER.format(name=original.name) + compose_text.dumps(document)).encode()
+    written.put(path, content, 0o600 if literal_values.are_in(content) else 0o644)
+    written.notes.append(f"{cause}, so {written.folder}/{WRITTEN_FILE} is written from what runs")
+    if stopped := sorted({container.service for container in original.containers} - document["services"].keys()):
+        written.notes.append(f"these services do not run, and are left out: {', '.join(stopped)}")
+    return written, written.load_from_mirror()
 
 
 def _named_env_files(original: Original) -> list[str]:
@@ -245,6 +317,7 @@ def _fetch_references(fetched: ProjectFiles) -> None:
     pending = list(fetched.original.files)
     while pending:
         file = pending.pop()
+        _bring_env_files(fetched, file)
         bases = {fetched.original.folder, posixpath.dirname(file)}
         references = [item for item in inputs.read_references(mirror.path_of(file)) if not posixpath.isabs(item[0])]
         named = {posixpath.normpath(f"{base}/{name}"): is_yaml for name, is_yaml in references for base in bases}
@@ -252,6 +325,68 @@ def _fetch_references(fetched: ProjectFiles) -> None:
         new = mirror.fetch(path for path in named if path not in fetched.places)
         fetched.add(new)
         pending += [path for path in new if named[path]]
+
+
+def _bring_env_files(fetched: ProjectFiles, file: str) -> None:
+    """
+    Give a place in the project's folder to each env file that a Compose file names by a path of its host.
+
+    The copy of the Compose file gets those places. An override would leave the paths in it, and every later deployment
+    would ask for the permission to read them on the workstation.
+    """
+    source = fetched.mirror.path_of(file)
+    names = {name for name, is_yaml in inputs.read_references(source) if not is_yaml and re.search(r"^[/~]|\$", name)}
+    if not names:
+        return
+    base = fetched.original.folder if file in fetched.original.files else posixpath.dirname(file)
+    places = {}
+
+    def place_of(name: str) -> str:
+        if name in names and name not in places:
+            places[name] = "./" + posixpath.relpath(_bring_env_file(fetched, name, base), base)
+        return places.get(name, name)
+
+    try:
+        text = compose_text.with_env_files(source.read_bytes().decode(), place_of)
+    except yaml.YAMLError, UnicodeError:  # its message may quote a secret
+        raise BadInput(f"the path of an env file cannot be replaced in {file}", "write a relative one") from None
+    fetched.put(file, text.encode(), source.stat().st_mode)
+    for name, place in sorted(places.items()):
+        fetched.notes.append(f"its copy of {posixpath.basename(file)} names {place} in place of {name}")
+
+
+def _bring_env_file(fetched: ProjectFiles, name: str, base: str) -> str:
+    """Return the place of an env file. One that cannot be found is empty, and `running_values` has its variables."""
+    mirror = fetched.mirror
+    folder = fetched.original.folder
+    found = mirror.fetch(posixpath.normpath(posixpath.join(base, path)) for path in _meanings(fetched, name))
+    if found and within(found[0], folder) and re.fullmatch(r"[\w./-]+", found[0].removeprefix(folder)):
+        fetched.add(found[:1])
+        return found[0]
+    stem = "-".join(re.findall(r"\w+", found[0] if found else name, re.ASCII)).removesuffix("-env")[-100:]
+    place = posixpath.join(folder, f"{stem}.env")
+    while place in fetched.places or mirror.fetch([place]):
+        place = place.removesuffix(".env") + ".import.env"
+    fetched.put(place, mirror.path_of(found[0]).read_bytes() if found else NO_ENV_FILE.encode(), 0o600)
+    return place
+
+
+def _meanings(fetched: ProjectFiles, name: str) -> list[str]:
+    """Return what a path with variables may have meant on the host, the most likely first. Raise BadInput."""
+    original = fetched.original
+    path = name
+    if "$" in name:  # Compose knows the rules, and reads the project's variables
+        env_files = [fetched.mirror.path_of(item) for item in original.env_files or [f"{original.folder}/.env"]]
+        with tempfile.TemporaryDirectory(prefix="rpiomega-") as scratch:
+            reader = Path(scratch, WRITTEN_FILE)
+            reader.write_text(yaml.safe_dump({"services": {"reader": {"image": "a", "labels": {"path": name}}}}))
+            project = _load("reader", [reader], list(filter(Path.is_file, env_files)), [])
+        if any("is not set" in note for note in project.notes):  # it came from a shell; without it, the path is another
+            return []
+        path = project.services["reader"]["labels"]["path"].replace(scratch, original.folder)
+    home = re.match("/home/[^/]+", original.folder)
+    from_home = re.sub(rf"^(~|{re.escape(str(Path.home()))})(?=/)", lambda _: home[0] if home else "/root", path)
+    return [path] if name.startswith("/") else [from_home, path]
 
 
 def _profiles_of(created: Collection[str], complete: Project) -> list[str]:

@@ -25,15 +25,15 @@ _OF_DAEMON_JSON = re.compile(r"HostConfig\.(LogConfig|Ulimits)\..*")
 
 
 def add(candidate: Candidate, project: Project) -> None:
-    """Add to a candidate's `problems` and `notes`. `project`: as read from its own files, without the `override`."""
+    """Add to a candidate's `problems` and `notes`. `project`: as read with its `running_values`."""
     original = candidate.original
     candidate.problems += _state_problems(original, project)
     candidate.notes += _notes(original, project)
     if candidate.is_resumed:  # its app has started, and has the newest data
         return
     refused = []
-    for difference in comparison.compare(original, _with_override(project, candidate.override)):
-        if note := _note_for(difference):
+    for difference in comparison.compare(original, project.model):
+        if note := note_for(difference):
             candidate.notes.append(f"service {difference.service}: {note}")
         elif difference.key == comparison.COUNT:
             cause = f"service {difference.service} has more containers than its files: {', '.join(difference.running)}"
@@ -41,20 +41,14 @@ def add(candidate: Candidate, project: Project) -> None:
         else:
             refused.append(difference)
     for service, keys in _keys_by_service(refused).items():
-        candidate.problems.append(f"service {service}: its container differs from the files in {keys}")
-    if refused:
-        candidate.problems.append(f"put any variables from your shell into .env, then {RECREATE}")
+        candidate.problems.append(f"service {service}: its container has settings that cannot be carried over: {keys}")
+    if refused and original.is_standalone:
+        candidate.problems.append("create it again without them, or with a Compose file that has them")
+    elif refused:
+        candidate.problems.append(f"write them in its Compose file, or do without them; then {RECREATE}")
 
 
-def _with_override(project: Project, override: Mapping[str, Any]) -> dict[str, Any]:
-    services = project.services
-    for name, changes in override.get("services", {}).items():
-        environment = {**services[name].get("environment", {}), **changes.get("environment", {})}
-        services[name] = {**services[name], "environment": environment}
-    return {**project.model, "services": services}
-
-
-def _note_for(difference: Difference) -> str:
+def note_for(difference: Difference) -> str:
     """Return the table's line for a difference that comes from the machine, and that no file could remove; or ""."""
     key = difference.key
     if _LIMIT.fullmatch(key) and difference.planned and difference.running in ([], ["-1"]):
@@ -83,6 +77,9 @@ def _state_problems(original: Original, project: Project) -> Iterator[str]:
     """Yield why the containers cannot show what a working app answers."""
     for container in original.containers:
         subject = f"service {container.service}"
+        if original.is_standalone and container.linked_from:
+            others = ", ".join(container.linked_from)
+            yield f"{others} reaches it with --link on Docker's default bridge; put both on a network of their own"
         if container.service not in project.services:
             if container.is_active:
                 yield f"{subject} runs, but is not in the project's files; remove its container, or add it"
@@ -97,8 +94,9 @@ def _notes(original: Original, project: Project) -> Iterator[str]:
         yield f"these services do not run now, and will be started: {', '.join(idle)}"
     if not original.is_active and not original.handover:
         yield "it does not run now, so its answers cannot be compared"
+    on_bridge = {container.service for container in original.containers if "bridge" in container.networks}
     for name, service in project.services.items():
-        if service.get("network_mode") == "bridge":
+        if service.get("network_mode") == "bridge" or name in on_bridge:
             yield f"service {name} leaves Docker's default bridge for the app's own network"
         for target, definition in configs_of(project, name):
             if "file" not in definition:  # Docker does not report its content

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from omega.apps.migrate import originals, survey
+from omega.apps.migrate import originals, standalone, survey
 from omega.apps.model import naming, permissions
 from omega.apps.run import release
 from omega.plans import importing
@@ -39,8 +39,8 @@ def import_projects(session: Session, request: ImportRequest) -> None:
     :raises SshError: a machine was lost; the same command goes on
     """
     session.require_swarm()
-    with _connected(session, request.host) as (cluster, host), tempfile.TemporaryDirectory() as scratch:
-        _require_projects(host, request.projects)
+    with _connected(session, request) as (cluster, host), tempfile.TemporaryDirectory() as scratch:
+        request = replace(request, projects=_find_projects(host, request.projects))
         session.say(f"reading the projects on {host.name}")
         examination = Examination(cluster, host, request, Path(scratch))
         groups = examination.find_groups()
@@ -58,30 +58,34 @@ def import_projects(session: Session, request: ImportRequest) -> None:
 
 
 @contextlib.contextmanager
-def _connected(session: Session, destination: str) -> Iterator[tuple[SshCluster, OldHost]]:
+def _connected(session: Session, request: ImportRequest) -> Iterator[tuple[SshCluster, OldHost]]:
     """Yield the host of [USER@]HOST, and a cluster that also reaches it."""
-    user, _, name = destination.rpartition("@")
+    user, _, name = request.host.rpartition("@")
+    named = list(map(standalone.project_name, request.projects))
     site = session.site
     cluster = SshCluster(session)
     known = [node.name for node in site.nodes.values() if name in (node.name, node.address)]
     if not known:
         with session.host(name, user) as connection:
             cluster = SshCluster(session, {name: connection})
-            found = cluster.call(name, survey.read)
+            found = cluster.call(name, survey.read, None, named)
             # A false NodeID gains a machine nothing: the import then reads that node instead.
             node = cluster.placement.node_name(found.node_id)
             if node not in site.nodes:
                 yield cluster, OldHost(name, found, is_node=False, address=connection.remote.reported_address())
                 return
             known = [node]
-    yield cluster, OldHost(known[0], cluster.call(known[0], survey.read), is_node=True)
+    yield cluster, OldHost(known[0], cluster.call(known[0], survey.read, None, named), is_node=True)
 
 
-def _require_projects(host: OldHost, names: Sequence[str]) -> None:
+def _find_projects(host: OldHost, names: Sequence[str]) -> tuple[str, ...]:
+    """Return the projects for some names of projects or of standalone containers. Raise BadInput."""
     existing = [original.name for original in host.survey.projects]
-    if unknown := [name for name in names if name not in existing]:
+    projects = {name: name if name in existing else standalone.project_name(name) for name in names}
+    if unknown := [name for name, project in projects.items() if project not in existing]:
         hint = f"it has {', '.join(existing)}" if existing else "start it there with `docker compose up -d`"
-        raise BadInput(f"{host.name} has no containers of the Compose project {', '.join(unknown)}", hint)
+        raise BadInput(f"{host.name} has no Compose project or standalone container {', '.join(unknown)}", hint)
+    return tuple(projects.values())
 
 
 def _describe_others(examination: Examination, candidates: Sequence[Candidate]) -> Iterator[str]:
@@ -89,7 +93,7 @@ def _describe_others(examination: Examination, candidates: Sequence[Candidate]) 
     host = examination.host
     listed = [candidate.name for candidate in candidates]
     if not host.survey.projects:
-        yield f"{host.name} has no containers of a Compose project"
+        yield f"{host.name} has no Compose project, and no container to import"
     for original in host.survey.projects:
         if examination.is_imported(original) and original.is_active:
             yield f"warning: {original.name} was imported, but its original runs again; stop one of the two"

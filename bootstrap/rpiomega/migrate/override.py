@@ -1,8 +1,7 @@
 """
 Completes a project's files from its containers, which count. Changes only its arguments.
 
-The owner's files are never edited: a second Compose file has the variables that came from a shell, and the paths that
-would mean something else in the site folder.
+A second Compose file has the `running_values`, and the paths that would mean something else in the site folder.
 """
 
 from __future__ import annotations
@@ -23,7 +22,6 @@ def complete(candidate: Candidate, files: ProjectFiles, project: Project) -> Non
     """Add to a candidate's `override`, `notes` and `files` what `project`, as read from the mirror, lacks."""
     for container in candidate.original.containers:
         if container.service in project.services:
-            _keep_environment(candidate, container, project.services[container.service])
             _keep_name(candidate, container, project.services[container.service])
     secrets = data.file_mounts(project)
     for item in candidate.data:
@@ -41,14 +39,9 @@ def _service(candidate: Candidate, name: str) -> dict[str, Any]:
     return service
 
 
-def _keep_environment(candidate: Candidate, container: OriginalContainer, service: dict[str, Any]) -> None:
-    running = container.environment
-    written = service.get("environment", {})
-    others = {key: running[key] for key, value in written.items() if key in running and running[key] != value}
-    if others:
-        _service(candidate, container.service)["environment"] = others
-        names = ", ".join(sorted(others))
-        candidate.notes.append(f"service {container.service} runs with other values than the files have for {names}")
+def _volume(candidate: Candidate, key: str) -> dict[str, Any]:
+    volume: dict[str, Any] = candidate.override.setdefault("volumes", {}).setdefault(key, {})
+    return volume
 
 
 def _keep_name(candidate: Candidate, container: OriginalContainer, service: dict[str, Any]) -> None:
@@ -78,8 +71,8 @@ def _keep_bind(
             continue
         if source := _source_for(item, files, entry["source"]):
             entries = _service(candidate, name).setdefault("volumes", [])
-            if all(other["target"] != entry["target"] for other in entries):
-                entries.append({**entry, "source": source})
+            entries[:] = [other for other in entries if other["target"] != entry["target"]]
+            entries.append({**entry, "source": source})
 
 
 def _keep_volume(candidate: Candidate, files: ProjectFiles, item: DataPath, project: Project) -> None:
@@ -88,9 +81,9 @@ def _keep_volume(candidate: Candidate, files: ProjectFiles, item: DataPath, proj
             continue
         directory = mounts.bound_directory(volume)
         if item.place == EXTERNAL and item.is_plain_volume:
-            candidate.override.setdefault("volumes", {})[key] = {"name": item.volume, "external": True}
+            _volume(candidate, key).update(name=item.volume, external=True)
         elif item.place != EXTERNAL and directory and (source := _source_for(item, files, directory)):
-            candidate.override.setdefault("volumes", {})[key] = {"driver_opts": {"device": source}}
+            _volume(candidate, key).setdefault("driver_opts", {})["device"] = source
 
 
 def _keep_secret(

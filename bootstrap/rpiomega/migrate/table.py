@@ -37,7 +37,7 @@ def lines(host: OldHost, candidates: Sequence[Candidate], site: SiteFacts) -> It
     if host.survey.loose:
         names = ", ".join(container.name for container in host.survey.loose)
         yield ""
-        yield f"These containers have no Compose project, and stay as they are: {names}"
+        yield f"These containers have no Compose project, and stay as they are unless you name them: {names}"
 
 
 def _rows(candidate: Candidate) -> Iterator[tuple[str, ...]]:

@@ -18,7 +18,7 @@ from omega.apps.migrate.settings import Settings
 Section = Mapping[str, Any]
 
 # {key of a service: Docker's}, where the value stays as it is.
-_CONFIG = {
+CONFIG = {
     "command": "Cmd",
     "domainname": "Domainname",
     "entrypoint": "Entrypoint",
@@ -31,7 +31,7 @@ _CONFIG = {
     "user": "User",
     "working_dir": "WorkingDir",
 }
-_HOST_CONFIG = {
+HOST_CONFIG = {
     "annotations": "Annotations",
     "cap_add": "CapAdd",
     "cap_drop": "CapDrop",
@@ -84,7 +84,7 @@ _OF_COMPOSE = re.compile(
 )
 _BLKIO_RATES = {"read_bps": "ReadBps", "read_iops": "ReadIOps", "write_bps": "WriteBps", "write_iops": "WriteIOps"}
 _RESTART_CONDITIONS = {"any": "always", "none": "no"}
-_NANOSECONDS = {"h": 3600 * 10**9, "m": 60 * 10**9, "s": 10**9, "ms": 10**6, "µs": 1000, "us": 1000, "ns": 1}
+NANOSECONDS = {"h": 3600 * 10**9, "m": 60 * 10**9, "s": 10**9, "ms": 10**6, "µs": 1000, "us": 1000, "ns": 1}
 
 
 def of_service(service: Section, model: Section) -> Settings:
@@ -93,7 +93,7 @@ def of_service(service: Section, model: Section) -> Settings:
     found = settings.flatten(details)
     for target, options in _mounts(service, model):
         found[f"Mounts.{posixpath.normpath(target)}"] = settings.of_mount(options)
-    for key in service.keys() - _CONFIG.keys() - _HOST_CONFIG.keys():
+    for key in service.keys() - CONFIG.keys() - HOST_CONFIG.keys():
         if not _CONVERTED.fullmatch(key) and not _OF_COMPOSE.fullmatch(key):
             found[key] = ["unknown"]
     return found
@@ -105,7 +105,7 @@ def count_of(service: Section) -> int:
 
 
 def _config(service: Section) -> dict[str, Any]:
-    config: dict[str, Any] = {name: service.get(key) for key, name in _CONFIG.items()}
+    config: dict[str, Any] = {name: service.get(key) for key, name in CONFIG.items()}
     config["Env"] = [f"{key}={value}" for key, value in service.get("environment", {}).items() if value is not None]
     config["ExposedPorts"] = [*map(str, service.get("expose", [])), *_port_bindings(service)]
     config["StopTimeout"] = _nanoseconds(service.get("stop_grace_period", "")) // 10**9
@@ -122,11 +122,11 @@ def _config(service: Section) -> dict[str, Any]:
 def _nanoseconds(duration: str) -> int:
     """Convert a duration as Go prints it, such as 1m30s."""
     parts = re.findall(r"([0-9.]+)(h|ms|m|s|µs|us|ns)", duration)
-    return int(sum(Decimal(number) * _NANOSECONDS[unit] for number, unit in parts))
+    return int(sum(Decimal(number) * NANOSECONDS[unit] for number, unit in parts))
 
 
 def _host_config(service: Section) -> dict[str, Any]:
-    host = {name: service.get(key) for key, name in _HOST_CONFIG.items()}
+    host = {name: service.get(key) for key, name in HOST_CONFIG.items()}
     host |= {key: value for key, value in _limits(service).items() if value}
     logging = service.get("logging", {})
     mode = service.get("network_mode", "")

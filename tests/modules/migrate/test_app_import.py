@@ -3,6 +3,7 @@
 import json
 import re
 import subprocess
+from unittest.mock import ANY
 
 import app_site
 import pytest
@@ -215,11 +216,78 @@ def test_a_project_without_data_of_its_own_is_imported(site):
 
 
 @pytest.mark.long
-def test_a_project_whose_app_would_differ_keeps_running(site):
+def test_the_app_gets_the_values_of_a_shell_and_an_env_file_of_the_old_host(site):
     old = site.strangers["old"]
     shell = Original(site, old, "shell", "${BIND:-0.0.0.0}:8005")
     shell.service["command"].append("--password=${KEY:-}")
+    shell.service["env_file"] = "/srv/shell.env"
+    old.run("echo TOKEN=daisy > /srv/shell.env")
     shell.up("BIND=127.0.0.1 KEY=tulip")
+    output = shell.bring_in().output
+    assert not re.search("tulip|daisy", output)
+    shell.assert_taken_over()
+    app = site.master.docker.inspect_container("shell-web-1")
+    assert app["Config"]["Cmd"][-1] == "--password=tulip"
+    assert "TOKEN=daisy" in app["Config"]["Env"]
+    assert app["HostConfig"]["PortBindings"] == {"80/tcp": [{"HostIp": "127.0.0.1", "HostPort": "8005"}]}
+
+
+@pytest.mark.long
+def test_a_project_whose_files_are_gone_is_imported(site):
+    gone = Original(site, site.strangers["old"], "gone", 8006).up()
+    gone.host.run(f"rm {gone.folder}/compose.yaml {gone.folder}/.env")
+    gone.bring_in()
+    gone.assert_taken_over()
+    assert (
+        "./db:/db" in yaml.safe_load((site.folder / "apps/gone/compose.yaml").read_text())["services"]["web"]["volumes"]
+    )
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("name", "port"), [("Away.1", 8007), ("Here.1", 8008)])
+def test_a_container_from_docker_run_is_imported_and_returns_after_a_failure(site, fail_at, name, port):
+    host = site.strangers["old"] if name == "Away.1" else site.master
+    app = name.lower().replace(".", "-")
+    host.run(f"mkdir -p /srv/{app}; touch /srv/{app}/ready; cat > /srv/{app}/server.py", SERVER)
+    options = f"--restart always -p {port}:80 -e 'LOGS=/data /anonymous' -e WORD=tulip -v {app}:/data -v /srv/{app}:/db"
+    options += " -v /usr/bin:/usr/bin:ro -v /usr/lib:/usr/lib:ro"
+    host.run(f"docker run -d --name {name} {options} {site.registry.host}/server /usr/bin/python3 /db/server.py")
+    site.wait("the first write", lambda: host.run(f"docker exec {name} sh -c 'cat /data/log; true'"))
+    command = ("import", host.daemon.address)
+    assert re.search(rf"(?m)^{app} ", site.rpiomega(*command, "--dry-run", code=ANY).stdout)
+
+    fail_at("arrival.install")
+    site.rpiomega(*command, name, "--yes", "--allow=all", code=1)
+    original = host.docker.inspect_container(name)
+    assert (original["State"]["Running"], original["HostConfig"]["RestartPolicy"]["Name"]) == (True, "always")
+
+    assert "tulip" not in site.rpiomega(*command, name, "--yes", "--allow=all").output
+    assert not host.docker.inspect_container(f"{name}.before-rpiomega")["State"]["Running"]
+    for mount in original["Mounts"]:
+        if mount["Type"] == "volume":
+            log = site.master.run(f"docker exec {name} cat {mount['Destination']}/log")
+            assert log.startswith(host.run(f"cat {mount['Source']}/log"))
+    site.wait_supervised(app)
+    assert "imported earlier" in site.rpiomega(*command, name, "--yes").output
+
+
+@pytest.mark.long
+def test_a_container_that_a_stop_would_delete_or_cut_off_stays(site):
+    old = site.strangers["old"]
+    program = f"--stop-signal KILL {site.registry.host}/server /bin/sleep 600"
+    old.run(f"docker run -d --rm --name brief {program}; docker run -d --name target {program}")
+    old.run(f"docker run -d --name linked --link target:db {program}")
+    command = ("import", old.daemon.address)
+    stay = re.search("unless you name them: (.*)", site.rpiomega(*command, "--dry-run", code=ANY).stdout)
+    assert sorted(stay[1].split(", ")) == ["brief", "linked", "target"]
+    for name, key in {"brief": "HostConfig.AutoRemove", "linked": "HostConfig.Links", "target": "--link"}.items():
+        assert key in site.rpiomega(*command, name, "--yes", "--allow=all", code=1).output
+        assert old.docker.inspect_container(name)["State"]["Running"]
+
+
+@pytest.mark.long
+def test_a_project_whose_app_would_differ_keeps_running(site):
+    old = site.strangers["old"]
     twice = Original(site, old, "twice", 0).up()
     old.run(f"cd {twice.folder}; WORD=from-shell docker compose create --scale web=2")
     other = Original(site, old, "other", 0)
@@ -229,15 +297,14 @@ def test_a_project_whose_app_would_differ_keeps_running(site):
     other.up()
     retagged = Original(site, site.master, "retagged", 0)
     retagged.service["image"] = "mine"
-    site.master.run(f"docker create --name base {shell.service['image']} a; docker commit base mine")
+    site.master.run(f"docker create --name base {other.service['image']} a; docker commit base mine")
     retagged.up()
     site.master.run("docker commit --change 'ENV RELEASE=2' base mine")
 
-    keys = {shell: "Config.Cmd, HostConfig.PortBindings.80/tcp", twice: "twice-web-2", other: "/srv/rules"}
+    keys = {twice: "twice-web-2", other: "/srv/rules"}
     for original, key in (*keys.items(), (retagged, "Image")):
         output = original.bring_in(code=1).output
         assert key in output.partition("cannot be imported")[2]
-        assert "tulip" not in output
         assert any(container["State"]["Running"] for container in original.containers())
 
 

@@ -1,7 +1,10 @@
 """`import` compares what real Docker reports of the containers of real Compose with their files."""
 
+import base64
 import copy
 import json
+from dataclasses import replace
+from types import SimpleNamespace
 
 import app_site
 import pytest
@@ -9,8 +12,9 @@ import yaml
 
 from omega.agent import rpc
 from omega.apps.migrate import survey
+from omega.apps.migrate.survey import HostFile
 from rpiomega.apps.project import compose
-from rpiomega.migrate import comparison, findings
+from rpiomega.migrate import comparison, fetch, findings, running_values
 from rpiomega.migrate.candidate import Candidate
 
 FOLDER = "/srv/shop"
@@ -127,6 +131,23 @@ def test_a_project_that_runs_as_its_files_say_is_not_refused(shop):
     findings.add(candidate, project)
     assert candidate.problems == [], [vars(item) for item in comparison.compare(original, project.model)]
     assert any("/etc/localtime" in note for note in candidate.notes)
+
+
+@pytest.mark.parametrize("has_file", [False, True])
+def test_what_the_files_lack_comes_from_the_containers(shop, tmp_path, has_file):
+    original = replace(shop[0], containers=[item for item in shop[0].containers if item.service != "unstarted"])
+    found = {}
+    if has_file:
+        text = yaml.safe_dump({"services": {item.service: {"image": "other"} for item in original.containers}})
+        found[original.files[0]] = HostFile(0o644, base64.b64encode(text.encode()).decode())
+    mirror = fetch.Mirror(SimpleNamespace(query=lambda *_: found), "pi1", tmp_path / "mirror")
+    files, project = fetch.fetch_project(mirror, original)
+    candidate = Candidate(original)
+    project = running_values.carry_over(candidate, files, project)
+    findings.add(candidate, project)
+    assert candidate.problems == [], [vars(item) for item in comparison.compare(original, project.model)]
+    assert bool(candidate.override) == has_file
+    assert {"web", "plain", "host", "reset", "sidecar", "limited"} <= project.services.keys()
 
 
 def changed_keys(shop, path, value=None):

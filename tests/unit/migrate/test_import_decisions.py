@@ -21,7 +21,7 @@ from rpiomega.apps.project import sources as site_sources
 from rpiomega.apps.project.app import convert
 from rpiomega.apps.project.compose import Project
 from rpiomega.errors import BadInput
-from rpiomega.migrate import comparison, data, fetch, findings, override
+from rpiomega.migrate import comparison, compose_text, data, fetch, findings, override, running_values
 from rpiomega.migrate.candidate import Candidate, OldHost
 from rpiomega.migrate.data import COPIED, EXTERNAL, FOUND, HOST_PATH, IN_FOLDER, STAYS, DataPath
 from rpiomega.migrate.destination import Destination, without_nested
@@ -54,6 +54,11 @@ def container(name="shop-web-1", config=(), host_config=(), **fields):
     """Return a container of the service web. tests/modules/migrate/test_import_comparison.py has real ones."""
     details = {"Config": {"Image": "web", **dict(config)}, "HostConfig": dict(host_config)}
     found = settings.flatten({**details, "Networks": {f"{name.partition('-')[0]}_default": {}}})
+    for mount in fields.get("mounts", ()):
+        kind = "volume" if mount.volume else "bind"
+        options = {"Type": kind, "Source": mount.volume or mount.path, "ReadOnly": not mount.is_writable}
+        found[f"Mounts.{mount.target}"] = settings.of_mount(options)
+    fields.setdefault("networks", {f"{name.partition('-')[0]}_default": ["Driver=bridge"]})
     return OriginalContainer(
         name, **{"state": "running", "service": "web", "image": "web", "settings": found, **fields}
     )
@@ -72,6 +77,27 @@ def judged(containers, **service):
     return candidate
 
 
+def imported(host, original, tmp_path, sizes=None, others=(), is_in_place=False):
+    """Return the candidate of a project, as read from the site folder tmp_path/site."""
+    files, project = fetch.fetch_project(fetch.Mirror(host, "old", tmp_path / "mirror" / original.name), original)
+    candidate = Candidate(original, files=files, notes=list(files.notes))
+    project = running_values.carry_over(candidate, files, project)
+    candidate.data = data.collect(original, project)
+    for item in candidate.data:
+        kind = "file" if os.path.isfile(host.root + item.origin) else "directory"
+        item.facts = PathFacts(item.origin, kind, True, size=(sizes or {}).get(item.origin, 1))
+    data.choose_places(candidate.data, original, project, others, is_in_place)
+    override.complete(candidate, files, project)
+    findings.add(candidate, project)
+    fetch.fetch_mounted(files, candidate.data)
+    fetch.fetch_contexts(files, project, candidate.data)
+    (tmp_path / "site").mkdir(exist_ok=True)
+    site_sources.ignore_in_git(tmp_path / "site", files.for_git_to_ignore(candidate.override))
+    files.write(tmp_path / "site", candidate.override)
+    candidate.load(tmp_path / "site")
+    return candidate
+
+
 @pytest.fixture
 def host(tmp_path):
     return Host(tmp_path / "old")
@@ -86,21 +112,7 @@ def examine(host, tmp_path):
         host.write(f"{FOLDER}/compose.yaml", yaml.safe_dump(compose))
         running = container(name=f"{name}-web-1", mounts=list(mounts), config=config)
         original = Original(name, FOLDER, [f"{FOLDER}/compose.yaml"], [], [running])
-        files, project = fetch.fetch_project(fetch.Mirror(host, "old", tmp_path / "mirror"), original)
-        candidate = Candidate(original, files=files, data=data.collect(original, project))
-        for item in candidate.data:
-            kind = "file" if os.path.isfile(host.root + item.origin) else "directory"
-            item.facts = PathFacts(item.origin, kind, True, size=(sizes or {}).get(item.origin, 1))
-        data.choose_places(candidate.data, original, project, others, is_in_place)
-        override.complete(candidate, files, project)
-        findings.add(candidate, project)
-        fetch.fetch_mounted(files, candidate.data)
-        fetch.fetch_contexts(files, project, candidate.data)
-        (tmp_path / "site").mkdir(exist_ok=True)
-        site_sources.ignore_in_git(tmp_path / "site", files.for_git_to_ignore(candidate.override))
-        files.write(tmp_path / "site", candidate.override)
-        candidate.load(tmp_path / "site")
-        return candidate
+        return imported(host, original, tmp_path, sizes, others, is_in_place)
 
     return run
 
@@ -158,6 +170,69 @@ def test_the_values_that_run_count_and_the_shell_has_no_say(examine, host, monke
     assert candidate.problems == []
 
 
+def test_a_command_a_user_and_limits_from_a_shell_are_carried_over_and_not_shown(examine, host, tmp_path):
+    limits = {"resources": {"limits": {"memory": "${MEMORY:-1g}"}}, "restart_policy": {"condition": "any"}}
+    service = {"command": "--password ${PASSWORD:-}", "user": "${MY_UID:-0}", "deploy": limits}
+    host.write(f"{FOLDER}/compose.yaml", yaml.safe_dump({"services": {"web": {"image": "web", **service}}}))
+    running = container(config={"Cmd": ["--password", "tulip"], "User": "1000"}, host_config={"Memory": 1 << 26})
+    candidate = imported(host, Original("shop", FOLDER, [f"{FOLDER}/compose.yaml"], [], [running]), tmp_path)
+    assert candidate.problems == []
+    assert comparison.compare(candidate.original, candidate.project.model) == []
+    assert candidate.notes[0].endswith("command, user, mem_limit, restart")
+    assert "/apps/shop/compose.import.yaml" in (tmp_path / "site/.gitignore").read_text()
+
+
+@pytest.mark.parametrize("dotenv", ["", "NEW=1\n"])
+def test_a_variable_that_the_container_lacks_is_removed(examine, host, dotenv):
+    host.write(f"{FOLDER}/.env", dotenv)
+    host.write(f"{FOLDER}/web.env", "NEW=1\nOLD=1\n")
+    candidate = examine({"env_file": "web.env"}, Env=["OLD=1"])
+    assert candidate.problems == []
+    assert convert(candidate.project).version.services["web"]["environment"] == {"OLD": "1"}
+
+
+@pytest.mark.parametrize(
+    ("name", "path", "place"),
+    [
+        ("/opt/secrets/db.env", "/opt/secrets/db.env", "opt-secrets-db.env"),
+        (f"{FOLDER}/conf/db.env", f"{FOLDER}/conf/db.env", "conf/db.env"),
+        ("${SECRETS}/db", "/opt/secrets/db", "opt-secrets-db.env"),
+        ("${PWD}/${STAGE:-live}.env", f"{FOLDER}/live.env", "live.env"),
+        ("~/db.env", "/home/pi/db.env", "home-pi-db.env"),
+        ("$HOME/db.env", "/home/pi/db.env", "home-pi-db.env"),
+        ("../../${WHERE:-secrets}/keys", "/home/secrets/keys", "home-secrets-keys.env"),
+    ],
+)
+def test_the_path_of_an_env_file_means_what_it_meant_on_the_old_host(examine, host, tmp_path, name, path, place):
+    host.write(f"{FOLDER}/.env", "SECRETS=/opt/secrets\n")
+    host.write(path, "PASSWORD=tulip\n")
+    candidate = examine({"env_file": [{"path": name}]}, Env=["PASSWORD=tulip"])
+    assert (candidate.problems, candidate.override) == ([], {})
+    assert candidate.project.services["web"]["environment"] == {"PASSWORD": "tulip"}
+    assert tmp_path / "site/apps/shop" / place in candidate.project.inputs
+    script = "git init --quiet && git ls-files --others --exclude-standard apps"
+    assert subprocess.check_output(["sh", "-c", script], cwd=tmp_path / "site") == b"apps/shop/compose.yaml\n"
+
+
+def test_an_env_file_that_only_the_workstation_or_a_shell_knows_is_not_read(examine, tmp_path):
+    (tmp_path / "keys").write_text("KEY=secret")
+    candidate = examine({"env_file": [str(tmp_path / "keys"), "${APP_DATA_DIR}/app.env"]}, Env=["PASSWORD=tulip"])
+    assert candidate.problems == []
+    assert candidate.project.services["web"]["environment"] == {"PASSWORD": "tulip"}
+
+
+def test_only_the_paths_of_env_files_change_in_the_copy_of_a_file():
+    text = "# ü /a\nx-all: &all {env_file: &one '/a'}\nservices:\n  web:\n    <<: *all\n    working_dir: /a  # /a\n"
+    assert compose_text.with_env_files(text, lambda _: "./b") == text.replace("'/a'", "./b")
+
+
+def test_files_that_need_the_paths_of_a_shell_are_written_from_the_container(examine):
+    candidate = examine({"volumes": ["${APP_DATA_DIR}:/data"]}, [Mount("/data", True, "/home/umbrel/app-data/shop")])
+    assert candidate.problems == []
+    assert "written from what runs" in candidate.notes[0]
+    assert sources(candidate)["/data"] == "/home/umbrel/app-data/shop"
+
+
 def test_configuration_gets_to_the_site_folder_and_data_does_not(examine, host, tmp_path):
     for name, text in {"conf/a": "a", "app.ini": "b", "app.db": "\0", "db/rows": "c", "conf/.gitignore": "!*"}.items():
         host.write(f"{FOLDER}/{name}", text)
@@ -183,7 +258,7 @@ def test_each_project_has_a_folder_of_its_own_and_reads_no_file_of_another(exami
     service = {"environment": {"PASSWORD": "${PASSWORD:-}"}}
     examine(service)
     os.remove(f"{host.root}{FOLDER}/.env")
-    second = examine(service, name="blog")
+    second = examine(service, name="blog", Env=["PASSWORD="])
     assert second.project.services["web"]["environment"] == {"PASSWORD": ""}
     assert list(second.files.conflicts(tmp_path / "site")) == []
     (tmp_path / "site/apps/blog/.env").write_text("PASSWORD=of an earlier project\n")
@@ -218,7 +293,7 @@ def test_a_malformed_file_of_the_host_gets_a_message(tmp_path, answer):
         mirror.fetch(["/a", "/a/b"])
 
 
-def test_values_from_a_shell_are_refused_by_their_keys_and_not_shown():
+def test_remaining_differences_are_refused_by_their_keys_and_not_shown():
     config = {"Cmd": ["--password", "tulip"], "User": "1000"}
     running = container(config=config, host_config={"OfALaterDocker": {"Mode": "tulip"}, "Unused": False})
     problems = "".join(judged([running], command=["--password", ""], user="0").problems)
@@ -303,7 +378,6 @@ def test_a_host_cannot_name_a_path_that_leaves_the_mirror(path):
     "service",
     [
         {"env_file": [{"path": "../../secrets/keys", "required": False}]},
-        {"env_file": [{"path": "../../${WHERE:-secrets}/keys", "required": False}]},
         {"build": "../../secrets"},
     ],
 )
@@ -424,6 +498,7 @@ def work_for(count, tmp_path, monkeypatch, network):
         vars(candidate.record).update(version=convert(candidate.project).version, permissions={})
 
     monkeypatch.setattr(fetch, "fetch_project", fetch_project)
+    monkeypatch.setattr(running_values, "carry_over", lambda _candidate, _files, project: project)
     monkeypatch.setattr(findings, "add", lambda *_: None)
     monkeypatch.setattr(exposure, "widened", lambda *_: ())
     monkeypatch.setattr(ProxyImport, "settle", lambda _, candidates, *__: (candidates, []))

@@ -14,7 +14,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from omega.apps.images.images import tcp_ports
-from omega.apps.model.naming import PROJECT_LABEL, SERVICE_LABEL
+from omega.apps.migrate import standalone
 from omega.apps.run import docker_api, ports, sockets, urls
 from omega.system import job
 from omega.system.polling import TimedOut, until
@@ -80,7 +80,7 @@ def compare(expected: list[PortAnswer], found: dict[tuple[str, int], PortAnswer]
 
 
 def _probe(project: str) -> dict[tuple[str, int], PortAnswer]:
-    listed = docker_api.containers(f"{PROJECT_LABEL}={project}", "com.docker.compose.oneoff=False")
+    listed = standalone.list_project(project)
     requests = []
     with ThreadPoolExecutor(8) as workers:
         for item in listed:
@@ -98,7 +98,7 @@ def _fixed_ports(container: dict[str, Any]) -> list[int]:
 
 
 def _ask(container: dict[str, Any], port: int) -> PortAnswer:
-    service = container["Config"]["Labels"][SERVICE_LABEL]
+    service = standalone.service_of(container)
     address = address_of(container)
     if address and port not in urls.OTHER_PROTOCOL_PORTS:
         with contextlib.suppress(OSError, ValueError, http.client.HTTPException):

@@ -17,9 +17,9 @@ from dataclasses import asdict, dataclass, field, replace
 from typing import Annotated, Any, Optional
 from urllib.parse import quote
 
+from omega.apps.migrate import standalone
 from omega.apps.migrate.answers import PortAnswer
 from omega.apps.model.naming import APP_LABEL, PROJECT_LABEL, SERVICE_LABEL
-from omega.apps.run import docker_api
 from omega.apps.run.docker_api import engine
 from omega.system import files, formats, layout, schema
 from omega.system.errors import Failure
@@ -72,9 +72,8 @@ def list_stopped() -> list[str]:
 
 
 def containers_of(project: str) -> list[dict[str, Any]]:
-    """Return the details of the containers that plain Compose has created for a project."""
-    listed = docker_api.containers(f"{PROJECT_LABEL}={project}", "com.docker.compose.oneoff=False")
-    plain = [item["Id"] for item in listed if APP_LABEL not in item["Labels"]]
+    """Return the details of the containers that plain Compose or `docker run` has created for a project."""
+    plain = [item["Id"] for item in standalone.list_project(project) if APP_LABEL not in item["Labels"]]
     return list(filter(None, (engine("GET", f"/containers/{container}/json") for container in plain)))
 
 
@@ -169,12 +168,17 @@ def _start_order(containers: list[dict[str, Any]]) -> Iterator[list[dict[str, An
         sorter.done(*wave)
 
 
+def dependencies(container: dict[str, Any]) -> dict[str, str]:
+    """Return {service: condition}. Compose lists them in a label, as SERVICE:CONDITION:RESTART with commas between."""
+    label = (container["Config"]["Labels"] or {}).get("com.docker.compose.depends_on", "")
+    entries = [entry.split(":") for entry in label.split(",") if entry]
+    return {entry[0]: entry[1] if len(entry) > 1 else "service_started" for entry in entries}
+
+
 def _depends_on(container: dict[str, Any], other: dict[str, Any]) -> bool:
-    """Compose lists the dependencies in a label, as SERVICE:CONDITION:RESTART with commas between them."""
-    labels = container["Config"]["Labels"]
-    services = [entry.partition(":")[0] for entry in labels.get("com.docker.compose.depends_on", "").split(",")]
-    theirs = other["Config"]["Labels"]
-    if theirs[PROJECT_LABEL] == labels[PROJECT_LABEL] and theirs[SERVICE_LABEL] in services:
+    labels = container["Config"]["Labels"] or {}
+    theirs = other["Config"]["Labels"] or {}
+    if theirs.get(PROJECT_LABEL) == labels.get(PROJECT_LABEL) and theirs.get(SERVICE_LABEL) in dependencies(container):
         return True
     return bool(container["HostConfig"]["NetworkMode"] == f"container:{other['Id']}")
 

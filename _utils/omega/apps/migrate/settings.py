@@ -153,6 +153,15 @@ def _bound_ports(details: Mapping[str, Any]) -> dict[str, list[dict[str, str]]]:
     return bindings
 
 
+def has_default_address(details: Mapping[str, Any]) -> bool:
+    """Return whether a port listens at one address, although the container does not name that."""
+    requested = details["HostConfig"].get("PortBindings") or {}
+    for port, entries in _bound_ports(details).items():
+        if list(map(_binding, entries)) != list(map(_binding, requested[port] or ())):
+            return True
+    return False
+
+
 def _mounts(details: Mapping[str, Any]) -> Settings:
     """`Mounts` has the result of all ways to mount, but only `HostConfig.Mounts` has the options."""
     host = details["HostConfig"]

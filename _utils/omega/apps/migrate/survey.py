@@ -6,17 +6,17 @@ import base64
 import hashlib
 import os
 import stat
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
 from typing import Annotated, Any, Optional
 
 from omega.apps.data import storage
 from omega.apps.images.images import tcp_ports
-from omega.apps.migrate import directory, originals, settings
+from omega.apps.migrate import directory, originals, settings, standalone
 from omega.apps.migrate.originals import Handover
 from omega.apps.migrate.settings import Settings
 from omega.apps.model import image_names
-from omega.apps.model.naming import APP_LABEL, PROJECT_LABEL, SERVICE_LABEL
+from omega.apps.model.naming import APP_LABEL, PROJECT_LABEL
 from omega.apps.model.trees import Tree
 from omega.apps.run import docker_api
 from omega.apps.run.docker_api import engine
@@ -34,6 +34,7 @@ MAX_SCRATCH_SIZE = 1_000_000  # bytes; a container that has written more may kee
 DOCKER_INIT = ("/sbin/docker-init", "/usr/sbin/docker-init")  # the mount point of `init: true`
 DELETED = 2  # the Kind of a change; see ContainerChanges in the Engine API
 MAX_UNSAVED = 4
+NO_FOLDER = "/nonexistent"  # of a project that has none, so that no path is in it
 MAX_HASHED = 1_000_000  # bytes; a larger file is compared by its size and time, as rsync does
 
 
@@ -80,6 +81,9 @@ class OriginalContainer:
     :param ports: the published ones, such as 8080/tcp
     :param exposed: the TCP ports that its image or its service names
     :param unsaved: some of the paths that it has written outside its mounts
+    :param depends_on: {service: condition}
+    :param linked_from: the containers that have a `--link` to it on the default bridge
+    :param has_default_address: as `settings.has_default_address`
     """
 
     name: Name
@@ -96,6 +100,9 @@ class OriginalContainer:
     ports: list[str] = field(default_factory=list)
     exposed: list[int] = field(default_factory=list)
     unsaved: list[str] = field(default_factory=list)
+    depends_on: dict[str, str] = field(default_factory=dict)
+    linked_from: list[str] = field(default_factory=list)
+    has_default_address: bool = False
 
     @property
     def is_active(self) -> bool:
@@ -116,6 +123,7 @@ class Original:
     """A project under plain Compose. `files`, `env_files` and `folder`: those with which it was started.
 
     :param idle_volumes: those that Compose has created for it, and that none of its containers mounts
+    :param is_standalone: it is a container from `docker run`
     """
 
     name: Name
@@ -125,6 +133,7 @@ class Original:
     containers: list[OriginalContainer]
     handover: Optional[Handover] = None
     idle_volumes: list[Name] = field(default_factory=list)
+    is_standalone: bool = False
 
     @property
     def is_active(self) -> bool:
@@ -142,7 +151,7 @@ class Survey:
     """
     A Docker host.
 
-    :param loose: the running containers of neither Compose, Swarm nor rpiomega
+    :param loose: the running containers of neither Compose, Swarm nor rpiomega that are not among the `projects`
     :param node_id: its NodeID in a swarm, or ""
     :param networks: {name: driver}
     :param volumes: {name: its definition, as `settings.of_volume`}
@@ -194,28 +203,34 @@ class HostFile:
 
 @dataclass(frozen=True)
 class _Inventory:
-    """What the engine lists, which is asked for once. `names`: of the containers by ID. `own_volumes`: by project."""
+    """What the engine lists, which is asked for once. `names`, `linked_from`: by ID. `own_volumes`: by project."""
 
     containers: list[dict[str, Any]]
     names: dict[str, str]
     networks: dict[str, dict[str, Any]]
     volumes: dict[str, dict[str, Any]]
     own_volumes: dict[str, set[str]]
+    linked_from: dict[str, list[str]]
 
 
-def read(only: Optional[list[str]] = None) -> Survey:
-    """Return the projects of this host, with its networks and volumes. `only`: these projects, and nothing `loose`."""
+def read(only: Optional[list[str]] = None, named: Optional[list[str]] = None) -> Survey:
+    """
+    Return the projects of this host, with its networks and volumes.
+
+    :param only: these projects, and nothing `loose`
+    :param named: standalone containers that count as projects even if they would not by default
+    """
     inventory = _read_inventory()
     projects: dict[str, list[str]] = {}
-    loose = []
     for item in inventory.containers:
-        if _is_managed(item):
-            continue
         name = item["Labels"].get(PROJECT_LABEL)
-        if not name and item["State"] == "running" and only is None:
-            loose.append(item["Id"])
-        elif name and item["Labels"].get("com.docker.compose.oneoff") == "False" and (only is None or name in only):
+        if name and item["Labels"].get(standalone.ONE_OFF_LABEL) == "False" and not standalone.is_managed(item):
             projects.setdefault(name, []).append(item["Id"])
+    single, loose = _divide_standalone(inventory, {*(only or ()), *(named or ())}, taken=projects)
+    projects.update(single)
+    if only is not None:
+        projects = {name: ids for name, ids in projects.items() if name in only}
+        loose = []
     return Survey(
         projects=[project for name in sorted(projects) if (project := _project(name, projects[name], inventory))],
         loose=[_container(details, inventory) for details in _inspect(loose)],
@@ -226,6 +241,41 @@ def read(only: Optional[list[str]] = None) -> Survey:
     )
 
 
+def _divide_standalone(
+    inventory: _Inventory, named: Collection[str], taken: Collection[str]
+) -> tuple[dict[str, list[str]], list[str]]:
+    """Return the IDs of the standalone containers: ({project: those of that name}, the others that run)."""
+    by_name: dict[str, list[dict[str, Any]]] = {}
+    for item in filter(standalone.is_standalone, inventory.containers):
+        by_name.setdefault(standalone.project_name(inventory.names[item["Id"]]), []).append(item)
+    projects = {}
+    loose = []
+    for name, items in by_name.items():
+        active = [item["Id"] for item in items if item["State"] in originals.ACTIVE]
+        is_default = any(_is_an_app(details, inventory) for details in _inspect(active))
+        if name not in taken and (is_default or name in named or originals.read(name)):
+            projects[name] = [item["Id"] for item in items]
+        else:
+            loose += active
+    return projects, loose
+
+
+def _is_an_app(details: dict[str, Any], inventory: _Inventory) -> bool:
+    """Return whether its owner would expect a running standalone container to move without being named."""
+    host = details["HostConfig"]
+    is_linked = host.get("Links") or inventory.linked_from[details["Id"]]
+    is_proxy = {"80/tcp", "443/tcp"}.intersection(_published(details))
+    manages_docker = any(mount.get("Source", "").endswith("/docker.sock") for mount in details["Mounts"])
+    return not (host.get("AutoRemove") or is_linked or is_proxy or manages_docker)
+
+
+def _published(details: dict[str, Any]) -> list[str]:
+    ports = set()
+    for port, bindings in (details["HostConfig"].get("PortBindings") or {}).items():
+        ports |= {f"{item['HostPort']}/{port.partition('/')[2]}" for item in bindings or [] if item["HostPort"]}
+    return sorted(ports)
+
+
 def _read_inventory() -> _Inventory:
     containers = docker_api.containers()
     volumes = {volume["Name"]: volume for volume in engine("GET", "/volumes")["Volumes"] or []}
@@ -234,22 +284,16 @@ def _read_inventory() -> _Inventory:
         labels = volume["Labels"] or {}
         if APP_LABEL not in labels:
             own_volumes.setdefault(labels.get(PROJECT_LABEL, ""), set()).add(name)
-    names = {}
-    for item in containers:
-        for name in item["Names"]:
-            if name.count("/") == 1:  # the others are links
-                names[item["Id"]] = originals.name_of({"Name": name})
+    names = {item["Id"]: standalone.name_of(item) for item in containers}
+    linked_from = {}
+    for item in containers:  # a link gives it the name /OTHER/ALIAS
+        linked_from[item["Id"]] = sorted({name.split("/")[1] for name in item["Names"] if name.count("/") > 1})
     networks = {network["Name"]: network for network in engine("GET", "/networks")}
-    return _Inventory(containers, names, networks, volumes, own_volumes)
+    return _Inventory(containers, names, networks, volumes, own_volumes, linked_from)
 
 
 def _inspect(ids: list[str]) -> list[dict[str, Any]]:
     return list(filter(None, (engine("GET", f"/containers/{container}/json") for container in ids)))
-
-
-def _is_managed(item: dict[str, Any]) -> bool:
-    has_our_name = item["Names"][0].startswith("/rpiomega-")
-    return has_our_name or bool({APP_LABEL, "com.docker.swarm.task.id"} & item["Labels"].keys())
 
 
 def _project(name: str, ids: list[str], inventory: _Inventory) -> Original | None:
@@ -257,8 +301,11 @@ def _project(name: str, ids: list[str], inventory: _Inventory) -> Original | Non
     containers = sorted(_inspect(ids), key=lambda container: container["Created"], reverse=True)
     if not containers:
         return None
-    labels = [container["Config"]["Labels"] for container in containers]
-    folder = labels[0].get(f"{PROJECT_LABEL}.working_dir") or "/"
+    labels = [container["Config"]["Labels"] or {} for container in containers]
+    is_standalone = standalone.ONE_OFF_LABEL not in labels[0]
+    if is_standalone:
+        labels = [{}]
+    folder = labels[0].get(f"{PROJECT_LABEL}.working_dir") or NO_FOLDER
 
     def paths(key: str) -> list[str]:
         names = [name for entry in labels for name in entry.get(f"{PROJECT_LABEL}.{key}", "").split(",") if name]
@@ -282,6 +329,7 @@ def _project(name: str, ids: list[str], inventory: _Inventory) -> Original | Non
         containers=sorted((_container(item, inventory) for item in containers), key=lambda item: item.name),
         handover=handover,
         idle_volumes=sorted(inventory.own_volumes.get(name, set()) - mounted),
+        is_standalone=is_standalone,
     )
 
 
@@ -304,15 +352,12 @@ def _on_host(path: str, inventory: _Inventory) -> str:
 def _container(details: dict[str, Any], inventory: _Inventory) -> OriginalContainer:
     config = details["Config"]
     is_unhealthy = (details["State"].get("Health") or {}).get("Status") == UNHEALTHY and details["State"]["Running"]
-    ports = []
-    for port, bindings in (details["HostConfig"].get("PortBindings") or {}).items():
-        ports += [f"{item['HostPort']}/{port.partition('/')[2]}" for item in bindings or [] if item["HostPort"]]
     image = engine("GET", f"/images/{details['Image']}/json") or {}
     networks = sorted(details["NetworkSettings"]["Networks"] or ())
     return OriginalContainer(
         name=originals.name_of(details),
         state=UNHEALTHY if is_unhealthy else details["State"]["Status"],
-        service=(config["Labels"] or {}).get(SERVICE_LABEL, ""),
+        service=standalone.service_of(details),
         image=config["Image"],
         digest=_digest(config["Image"], image),
         id=details["Id"],
@@ -323,9 +368,12 @@ def _container(details: dict[str, Any], inventory: _Inventory) -> OriginalContai
         networks={
             name: settings.of_network(inventory.networks[name]) for name in networks if name in inventory.networks
         },
-        ports=sorted(set(ports)),
+        ports=_published(details),
         exposed=list(tcp_ports(config)),
         unsaved=_unsaved_paths(details),
+        depends_on=originals.dependencies(details),
+        linked_from=inventory.linked_from.get(details["Id"], []),
+        has_default_address=settings.has_default_address(details),
     )
 
 
