@@ -250,14 +250,15 @@ def test_a_container_from_docker_run_is_imported_and_returns_after_a_failure(sit
     app = name.lower().replace(".", "-")
     host.run(f"mkdir -p /srv/{app}; touch /srv/{app}/ready; cat > /srv/{app}/server.py", SERVER)
     options = f"--restart always -p {port}:80 -e 'LOGS=/data /anonymous' -e WORD=tulip -v {app}:/data -v /srv/{app}:/db"
-    options += " -v /usr/bin:/usr/bin:ro -v /usr/lib:/usr/lib:ro"
+    options += f" -v /usr/bin:/usr/bin:ro -v /usr/lib:/usr/lib:ro --network {app}"
+    host.run(f"docker network create {app}")  # these engines have no default bridge
     host.run(f"docker run -d --name {name} {options} {site.registry.host}/server /usr/bin/python3 /db/server.py")
     site.wait("the first write", lambda: host.run(f"docker exec {name} sh -c 'cat /data/log; true'"))
     command = ("import", host.daemon.address)
     assert re.search(rf"(?m)^{app} ", site.rpiomega(*command, "--dry-run", code=ANY).stdout)
 
     fail_at("arrival.install")
-    site.rpiomega(*command, name, "--yes", "--allow=all", code=1)
+    assert f"stopped {app}" in site.rpiomega(*command, name, "--yes", "--allow=all", code=1).output
     original = host.docker.inspect_container(name)
     assert (original["State"]["Running"], original["HostConfig"]["RestartPolicy"]["Name"]) == (True, "always")
 

@@ -84,7 +84,8 @@ HOST_CONFIG = {
     "Tmpfs": [{"/run": ""}, {"/tmp": "size=1m,noexec"}],
     "Ulimits": [[{"Name": "nofile", "Soft": 500, "Hard": 600}], [{"Name": "memlock", "Soft": -1, "Hard": -1}]],
 }
-NETWORKS = [["shop_default"], ["shop_back", "proxy"], ["shop_default", "shop_back"], ["bridge", "proxy"], ["none"]]
+NETWORKS = [["shop_default"], ["shop_back", "proxy"], ["shop_default", "shop_back"], ["bridge", "proxy"]]
+NETWORKS += [["bridge"], ["none"]]
 
 
 def some(chance, choices):
