@@ -77,6 +77,9 @@ def _state_problems(original: Original, project: Project) -> Iterator[str]:
     """Yield why the containers cannot show what a working app answers."""
     for container in original.containers:
         subject = f"service {container.service}"
+        if container.has_default_address:  # Docker forgets it at the stop, so a repeated import would open the port
+            cause = f"{subject} has the address of its HostConfig.PortBindings from daemon.json or from its network"
+            yield f"{cause}; name that address for each port, and create the container again"
         if original.is_standalone and container.linked_from:
             others = ", ".join(container.linked_from)
             yield f"{others} reaches it with --link on Docker's default bridge; put both on a network of their own"

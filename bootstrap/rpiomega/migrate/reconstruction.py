@@ -229,8 +229,6 @@ def _links(container: OriginalContainer, original: Original) -> Section:
 
 
 def _ports(container: OriginalContainer) -> list[str]:
-    if container.has_default_address:  # Docker forgets it at the stop, so a repeated import would open the port
-        return []
     ports = []
     for key in sorted(container.settings):
         if not key.startswith("HostConfig.PortBindings."):

@@ -308,11 +308,12 @@ def test_a_port_that_only_the_old_daemon_restricts_is_refused():
         details = {"Config": {"Image": "web", "ExposedPorts": {"80/tcp": {}}}, "HostConfig": {"PortBindings": bindings}}
         ports = {"80/tcp": [{"HostIp": address, "HostPort": "81"}]}
         details |= {"Mounts": [], "NetworkSettings": {"Networks": {"shop_default": {}}, "Ports": ports}}
-        running = container(settings=settings.of_container(details, {}))
-        return "".join(judged([running], ports=[{"published": "81", "target": 80}]).problems)
+        is_restricted = settings.has_default_address(details)
+        running = container(settings=settings.of_container(details, {}), has_default_address=is_restricted)
+        return "".join(judged([running], ports=[{"host_ip": address, "published": "81", "target": 80}]).problems)
 
     assert not problems("0.0.0.0")
-    assert "HostConfig.PortBindings.80/tcp" in problems("127.0.0.1")
+    assert "HostConfig.PortBindings" in problems("127.0.0.1")
 
 
 def test_a_host_cannot_report_a_project_twice():
