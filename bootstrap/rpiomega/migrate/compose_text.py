@@ -87,7 +87,8 @@ def with_env_files(text: str, replace: Callable[[str], str]) -> str:
     tokens = [token for token in yaml.scan(text, limited_yaml.Loader) if isinstance(token, yaml.ScalarToken)]
     starts = {token.end_mark.index: token.start_mark.index for token in tokens}
     documents = yaml.compose_all(text, limited_yaml.Loader)
-    paths = {node.end_mark.index: node.value for document in documents for node in _paths(document, False)}
+    nodes = [node for document in documents for node in _paths(document, False)]
+    paths = {node.end_mark.index: node.value for node in nodes if node.end_mark}
     for end, path in sorted(paths.items(), reverse=True):
         if end in starts and (new := replace(path)) != path:
             text = text[: starts[end]] + new + text[end:]

@@ -345,7 +345,7 @@ def _networks(container: OriginalContainer, definitions: Definitions) -> Section
     names = sorted(container.networks)
     if len(names) == 1 and names[0] in _DOCKERS_NETWORKS:
         return {"network_mode": names[0]}
-    joined = {}
+    joined: Section = {}
     for name in names:
         if name == "bridge":  # Compose cannot combine it with others, and an app would leave it anyway
             joined[definitions.key_of("networks", f"{original.name}_default", {})] = {}

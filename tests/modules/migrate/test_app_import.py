@@ -233,10 +233,15 @@ def test_the_app_gets_the_values_of_a_shell_and_an_env_file_of_the_old_host(site
 
 
 @pytest.mark.long
-def test_a_project_whose_files_are_gone_is_imported(site):
+def test_a_project_whose_files_are_gone_is_imported_also_after_an_interruption(site, fail_at, monkeypatch):
     gone = Original(site, site.strangers["old"], "gone", 8006).up()
     gone.host.run(f"rm {gone.folder}/compose.yaml {gone.folder}/.env")
-    gone.bring_in()
+    with monkeypatch.context() as patch:
+        patch.setattr(SshTransport, "send", SshTransport.send)
+        fail_at("answers.await_same", is_lost=True)
+        gone.bring_in(code=1)
+    assert gone.is_retired()
+    gone.bring_in()  # the stopped container must give the same file
     gone.assert_taken_over()
     assert (
         "./db:/db" in yaml.safe_load((site.folder / "apps/gone/compose.yaml").read_text())["services"]["web"]["volumes"]
