@@ -85,7 +85,7 @@ def with_env_files(text: str, replace: Callable[[str], str]) -> str:
     """Return a Compose file in which only the paths of env files and label files are replaced. Raise YAMLError."""
     # A node begins at its anchor, and a token after it.
     tokens = [token for token in yaml.scan(text, limited_yaml.Loader) if isinstance(token, yaml.ScalarToken)]
-    starts = {token.end_mark.index: token.start_mark.index for token in tokens}
+    starts = {token.end_mark.index: token.start_mark.index for token in tokens if token.end_mark and token.start_mark}
     documents = yaml.compose_all(text, limited_yaml.Loader)
     nodes = [node for document in documents for node in _paths(document, False)]
     paths = {node.end_mark.index: node.value for node in nodes if node.end_mark}
