@@ -10,7 +10,7 @@ import yaml
 
 from omega.apps.migrate import survey
 from omega.apps.records.record_store import AppRecord, DeploymentRecord
-from omega.system import input_limits, limited_yaml, routes, small_files
+from omega.system import input_limits, routes, small_files
 from rpiomega.apps.cluster import SshCluster
 from rpiomega.apps.deploy import facts, listing
 from rpiomega.apps.deploy import proxy as question
@@ -147,7 +147,7 @@ class ProxyImport:
             return False
         try:
             text = input_limits.read(listing.site_folder(self.cluster.session) / candidate.files.override_path)
-            settings = yaml.load(text, limited_yaml.Loader).get("services", {}).get(service, {})
+            settings = yaml.load(text, yaml.BaseLoader).get("services", {}).get(service, {})
             name = settings.get(routes.EXTENSION)
         except OSError, yaml.YAMLError, AttributeError:
             return False

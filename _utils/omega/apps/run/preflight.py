@@ -13,7 +13,7 @@ from urllib.parse import quote
 
 from omega.apps.address import claims
 from omega.apps.data import storage
-from omega.apps.migrate import originals, tree
+from omega.apps.migrate import originals, standalone, tree
 from omega.apps.model import groups, ownership
 from omega.apps.model.naming import (
     APP_LABEL,
@@ -202,7 +202,9 @@ def _other_containers(app: App, replaced: list[dict[str, Any]]) -> list[dict[str
 
 def _original_containers(version: AppVersion, is_import: bool) -> list[dict[str, Any]]:
     """Return the containers that an import will stop before the app starts."""
-    return docker_api.containers(f"{PROJECT_LABEL}={version.name}") if is_import and version.is_beside_original else []
+    if not (is_import and version.is_beside_original):
+        return []
+    return docker_api.containers(f"{PROJECT_LABEL}={version.name}") or standalone.list_project(version.name)
 
 
 def _name_of(container: dict[str, Any]) -> str:
