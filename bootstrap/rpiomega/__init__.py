@@ -3,7 +3,7 @@
 import os
 import sys
 
-__version__ = "0.2.1"
+__version__ = "0.2.2"
 
 # A wheel has `omega` inside the formula, where Salt finds it too. An editable install provides it as a package.
 _UTILS = os.path.join(os.path.dirname(__file__), "formula", "_utils")

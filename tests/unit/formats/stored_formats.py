@@ -20,6 +20,7 @@ from omega.apps.data.model import Checkpoint
 from omega.apps.images import built_registry
 from omega.apps.migrate import originals
 from omega.apps.migrate.answers import PortAnswer
+from omega.apps.model.state import JOB_FAILED, JobResult
 from omega.apps.model.trees import Tree
 from omega.apps.model.version import AppVersion, Forward, Port, ProjectFile, WebPort
 from omega.apps.records import history, placement_history, record_store, source_store, update_journal
@@ -487,6 +488,7 @@ class DataState(Stored):
         Path(self.file).parent.mkdir(parents=True, exist_ok=True)
         changes = {"sent": {"nginx.conf": "f00d"}, "finished": {"migrate": "beef"}, "stopped": ["cron"]}
         runtime.App("blog").update_data_state(version=VERSION_ID, deployed=NOW, **changes)
+        runtime.App("blog").record_job("cleanup", JobResult(JOB_FAILED, NOW, NOW + 3, "exit code 1"))
 
     def check(self):
         data = runtime.App("blog").data_state()

@@ -228,8 +228,7 @@ class App:
             old = self.data_state()
             new = change(old)
             if (new != old or old.is_damaged) and os.path.isdir(self.folder) and not self.is_fenced():
-                fields = {key: value for key, value in asdict(new).items() if value or key != "jobs"}
-                files.write(f"{self.folder}/{STATE_FILE}", formats.DATA_STATE.dumps(fields), 0o600)
+                files.write(f"{self.folder}/{STATE_FILE}", formats.DATA_STATE.dumps(asdict(new)), 0o600)
 
     def finished(self, version: AppVersion) -> list[str]:
         """
