@@ -45,7 +45,7 @@ SECTIONS = {
         "ps": "List the apps and stacks with their nodes, URLs and data.",
         "logs": "Print the logs of an app or a service.",
         "exec": "Run a command in a container of a service.",
-        "run": "Run a one-off container of an app's service.",
+        "run": "Run a one-off container of an app's service, or a scheduled job.",
         "cp": "Copy files and directories to or from an app.",
         "edit": "Edit a file of an app, and offer to restart the app.",
         "config": "Print the Compose file that an app or a stack runs.",

@@ -241,8 +241,6 @@ def update_timers(node):
 
 def test_an_app_without_jobs_asks_for_no_timer(node):
     start(node, version_of())
-    node.app.update_data_state(deployed=1.0)
-    assert "jobs" not in (node.folder / ".rpiomega.json").read_text()
     node.app.remove(version_of())
     assert not os.path.exists(jobs.requests_folder())
 

@@ -78,7 +78,7 @@ class Home(SimulatedCluster):
     def update_notices_send(self, node, notice, cluster):
         self.notices[notice.time] = notice
 
-    def images_inspect(self, node, names, logins):
+    def images_inspect(self, node, names, logins, outlines=None):
         return {name: images._facts(name, self.configs.get(name, {})) for name in names}
 
 
