@@ -309,7 +309,7 @@ def _import(cluster, command, options, listed):
 
     old_host = OldHost(host, cluster.call(host, survey.read), is_node=True)
     with _without_ssh(cluster) as patch:
-        patch.setattr(importing, "_connected", lambda *_: contextlib.nullcontext((cluster, old_host)))
+        patch.setattr(importing, "connected", lambda *_: contextlib.nullcontext((cluster, old_host)))
         patch.setattr(fetch, "_load", lambda name, paths, *_: _project(name, command.compose, paths[0].parent))
         patch.setattr(listing, "located", lambda _, project: project)
         patch.setattr(ProxyImport, "settle", lambda _, candidates, *__: (candidates, []))

@@ -11,15 +11,16 @@ import contextlib
 import functools
 import math
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 
 from omega.apps.data import store
 from omega.apps.data.model import ASIDE
-from omega.apps.migrate import answers, arrival, originals, rsync
+from omega.apps.migrate import answers, arrival, originals, rsync, survey
 from omega.apps.migrate.answers import PortAnswer
 from omega.apps.migrate.rsync import CopyPass
+from omega.apps.migrate.survey import OriginalContainer
 from omega.apps.model import naming
 from omega.apps.model.trees import Tree
 from omega.apps.model.version import AppVersion
@@ -33,6 +34,10 @@ from omega.system.errors import Failure, Refused
 
 PARALLEL_COPIES = 3  # while the apps are down; sshd allows ten sessions on one connection
 AGAIN = "run the same command again"
+TROUBLESHOOTING = "see `rpiomega help import troubleshooting`"
+
+# Gets the containers of an app, and returns a phrase for each way in which they should not differ from its original.
+Comparison = Callable[[list[OriginalContainer]], list[str]]
 
 
 @dataclass(frozen=True)
@@ -60,6 +65,7 @@ class ImportedApp:
     :param leftovers: the trees in which the node has data of an earlier app or import of this name
     :param upload: sends those files of the project that are no `transfers`
     :param answers: of the original; the import reads them unless an interrupted one has
+    :param copied: the paths of the old host that its mounts get a copy of, also from another app's `transfers`
     """
 
     version: AppVersion
@@ -68,6 +74,8 @@ class ImportedApp:
     leftovers: list[Tree] = field(default_factory=list)
     upload: Operation | None = None
     answers: list[PortAnswer] = field(default_factory=list)
+    copied: list[str] = field(default_factory=list)
+    compare: Comparison | None = None
 
     @property
     def name(self) -> str:
@@ -86,7 +94,7 @@ def plan_import(apps: Sequence[ImportedApp], host: str, node: str, timeout: floa
     copies = [CopyAhead(app, host, node) for app in apps]
     stop = StopOriginals(apps, host, node, copies)
     plan.operations += [*copies, *(Claim(app.name, node) for app in apps), stop]
-    plan.operations += [Install(copies, stop), Start(apps, host, node), CompareAnswers(stop, timeout)]
+    plan.operations += [Install(copies, stop), Start(apps, host, node), CompareWithOriginals(stop, timeout)]
     return plan
 
 
@@ -100,12 +108,14 @@ class CopyAhead(Operation):
     incoming: str = field(default="", init=False)
     places: dict[Transfer, str] = field(default_factory=dict, init=False)
     _copiers: dict[Transfer, Copier] = field(default_factory=dict, init=False)
+    _started_at: float = field(default=0.0, init=False)
 
     def describe(self) -> list[str]:
         return [f"copy the data of {self.app.name} to {self.node} while it runs"]
 
     def run(self, cluster: Cluster) -> None:
         app = self.app
+        self._started_at = time.monotonic()
         if app.leftovers:
             _withdraw(cluster, self.node, app.version, app.leftovers)
         if app.transfers:
@@ -129,6 +139,15 @@ class CopyAhead(Operation):
     def live_copiers(self) -> list[Copier]:
         """Those of the directories that the original may still change."""
         return [copier for item, copier in self._copiers.items() if item.may_change and not item.is_file]
+
+    def ages(self) -> dict[str, float]:
+        """Return the app's part of `copied` for `originals.stop`."""
+        ages = dict.fromkeys(self.app.copied, 0.0)
+        for transfer in self.app.transfers:
+            if not transfer.may_change:
+                inside = [path for path in ages if service_data.within(path, transfer.origin)]
+                ages.update(dict.fromkeys(inside, time.monotonic() - self._started_at))
+        return ages
 
     def copy_rest(self, cluster: Cluster, transfer: Transfer) -> None:
         """Copy and verify what the node still lacks of a file or directory that no longer changes."""
@@ -180,7 +199,9 @@ class StopOriginals(Operation):
     def _stop(self, cluster: Cluster) -> None:
         self.stopped_at = time.monotonic()
         expected = {app.name: app.answers for app in self.apps}
-        cluster.call(self.host, originals.stop, expected, self.node)
+        cluster.call(
+            self.host, originals.stop, expected, self.node, {copy.app.name: copy.ages() for copy in self.copies}
+        )
         cluster.say(f"stopped {self.names} on {self.host}")
 
     def undo(self, cluster: Cluster) -> str:
@@ -268,21 +289,31 @@ class Start(Operation):
 
 
 @dataclass
-class CompareAnswers(Operation):
-    """Waits until each app answers as its original did."""
+class CompareWithOriginals(Operation):
+    """Compares the containers of each app with those of its original, and waits until it answers as that did."""
 
     stop: StopOriginals
     timeout: float
 
     def describe(self) -> list[str]:
-        return [f"compare the answers, and start {self.stop.names} on {self.stop.host} again if they differ"]
+        return [f"compare settings and answers, and start {self.stop.names} on {self.stop.host} again if they differ"]
 
     def run(self, cluster: Cluster) -> None:
         stop = self.stop
         for app in stop.apps:
+            if app.compare:
+                require_same_settings(cluster, stop.node, app.name, app.compare)
+        for app in stop.apps:
             require_same_answers(cluster, stop.node, app.version, app.answers, self.timeout)
         seconds = time.monotonic() - stop.stopped_at
         cluster.say(f"{stop.names}: answers as before on {stop.node}, {seconds:.0f} s after the stop")
+
+
+def require_same_settings(cluster: Cluster, node: str, name: str, compare: Comparison) -> None:
+    """Raise Refused (``other_settings``) if an app's containers differ from its original's, and nothing has said so."""
+    if differences := compare(cluster.call(node, survey.read_app, name)):
+        cause = f"{name} has other settings on {node} than its original: {'; '.join(differences)}"
+        raise Refused("other_settings", cause, TROUBLESHOOTING)
 
 
 def require_same_answers(
@@ -296,7 +327,7 @@ def require_same_answers(
     if differences:
         cluster.show_service_logs(activation.logs)
         cause = f"{version.name} does not work on {node} as its original did: {'; '.join(differences)}"
-        raise Refused("other_answers", cause, "see `rpiomega help import troubleshooting`")
+        raise Refused("other_answers", cause, TROUBLESHOOTING)
 
 
 def _withdraw(cluster: Cluster, node: str, version: AppVersion, trees: list[Tree]) -> None:

@@ -234,7 +234,7 @@ def target_problems(version: AppVersion, node: str, report: NodeReport, copied: 
         yield f"{node}: {problem}"
     # Only a deployment renames or adopts volumes. Otherwise Docker would mount the old ones, with their old data.
     if report.adopted or (report.has_original and not version.is_beside_original):
-        hint = "once you no longer need them, run `docker compose down --volumes` in their folder"
+        hint = "remove them first: see `rpiomega help import delete-the-originals`"
         yield f"{node} has containers or volumes of {version.name} from plain Compose: {hint}"
     for path in report.new_paths:
         is_copied = any(within(path, root) for root in (*version.data_roots(), *copied))

@@ -8,7 +8,7 @@ import click
 
 from rpiomega.commands import options
 from rpiomega.commands.deploy import proxy_option
-from rpiomega.migrate import importing
+from rpiomega.migrate import importing, original_check
 from rpiomega.migrate.examine import ImportRequest
 from rpiomega.remote.session import Session
 
@@ -19,13 +19,14 @@ from rpiomega.remote.session import Session
 @click.option("--node", type=options.NODE, help="Default: HOST if that is a node, else the one with the fewest apps.")
 @click.option("--allow", multiple=True, metavar="PERMISSION", help="With --yes: allow what the table lists, or `all`.")
 @click.option("--with-registry-auth", is_flag=True, help="Pull with root's `docker login` of the manager.")
+@click.option("--check", is_flag=True, help="Import nothing: say which data of the originals is safe to delete.")
 @proxy_option
 @options.timeout
 @options.connection(wait=10)
 @options.dry_run
 @options.yes
 @options.pass_session
-def import_projects(session: Session, node: str | None, **given: Any) -> None:
+def import_projects(session: Session, node: str | None, check: bool, **given: Any) -> None:
     """Bring the Compose projects of a Docker host into the cluster.
 
     HOST may be a node. A PROJECT may also be a container from `docker run`; default: those that run. Shows one table,
@@ -35,4 +36,8 @@ def import_projects(session: Session, node: str | None, **given: Any) -> None:
     The originals are only stopped. The projects' files are saved under apps/ in the site folder. After an interruption,
     run the same command again.
     """
-    importing.import_projects(session, ImportRequest(node=session.select_one(node) if node else "", **given))
+    request = ImportRequest(node=session.select_one(node) if node else "", **given)
+    if check:
+        original_check.check_originals(session, request)
+    else:
+        importing.import_projects(session, request)

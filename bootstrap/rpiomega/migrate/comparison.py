@@ -1,16 +1,19 @@
-"""Compares all that Docker reports of a project's containers with what Compose would create. One pure function."""
+"""Compares all that Docker reports of a project's containers with what Compose would create. Pure functions."""
 
 from __future__ import annotations
 
 import math
 import re
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from omega.apps.migrate.settings import Settings
 from omega.apps.migrate.survey import Image, Original, OriginalContainer
-from omega.apps.model import image_names
-from omega.system.service_data import is_anonymous, is_system_path
+from omega.apps.model import image_names, naming
+from omega.apps.model.version import AppVersion
+from omega.apps.run import local_names
+from omega.system import layout
+from omega.system.service_data import is_anonymous, is_system_path, within
 from rpiomega.migrate import translation
 from rpiomega.migrate.translation import Section
 
@@ -25,6 +28,9 @@ CHOSEN_BY_DOCKER = {
     "HostConfig.IpcMode": ("private", "shareable"),
     "HostConfig.LogConfig.Type": ("journald", "json-file", "local"),
 }
+OF_DAEMON_JSON = re.compile(r"HostConfig\.(LogConfig|Ulimits)\..*")  # unless a service names them
+# The keys of a service that the cluster rewrites, to give it its data, its networks and its address on a node.
+_PLACED = ("configs", "container_name", "network_mode", "networks", "ports", "secrets", "volumes")
 
 
 @dataclass(frozen=True)
@@ -68,6 +74,51 @@ def compare(original: Original, model: Section, images: Mapping[str, Image] | No
             found += [Difference(name, key, running.get(key, []), planned.get(key, [])) for key in keys]
         found += _between_replicas(name, containers)
     return found
+
+
+def after_start(original: Original, model: Section, version: AppVersion, started: list[OriginalContainer]) -> list[str]:
+    """
+    Return a phrase for each service whose new containers have a setting that is neither the old one nor the planned.
+
+    Before the stop, `compare` has shown that the plan differs from the old containers only as the table says.
+
+    :param model: the project from which `version` was made
+    :param started: the containers of `version`
+    """
+    placed = _as_placed(model, version)
+    before = compare(original, placed)
+    keys: dict[str, list[str]] = {}
+    for difference in compare(replace(original, containers=started), placed):
+        if difference not in before and not _is_made_by_a_node(difference):
+            keys.setdefault(difference.service, []).append(difference.key)
+    return [f"service {service} differs in {', '.join(dict.fromkeys(found))}" for service, found in keys.items()]
+
+
+def _as_placed(model: Section, version: AppVersion) -> Section:
+    """Return a project with the `_PLACED` keys of its version, and the definitions that these refer to."""
+    services = {}
+    for name, converted in version.with_bound_ports().services.items():
+        services[name] = {key: value for key, value in model["services"][name].items() if key not in _PLACED}
+        services[name] |= {key: converted[key] for key in _PLACED if key in converted}
+    return {**version.compose, "services": services}
+
+
+def _is_made_by_a_node(difference: Difference) -> bool:
+    """Return whether every app may get a difference from its daemon.json, or from `omega.apps.run.running_file`."""
+    key = difference.key
+    if key == "Config.Image":  # only its name: the node has checked its ID
+        return True
+    if key.startswith("Config.Labels.") and "rpiomega." in key:
+        return True
+    if key == "Name":  # that of a replica, in `AppVersion.project`
+        return difference.planned == [""]
+    if difference.planned:
+        return False
+    if key.startswith("Mounts."):  # a cover over backups or kept data
+        return within(_source(difference.running), layout.APP_RUNTIME)
+    added = {f"Config.Env.{name}": [f"{naming.GATE}/{file}"] for name, file in local_names.VARIABLES.items()}
+    added["HostConfig.Dns"] = [local_names.RESOLVER]
+    return difference.running == added.get(key) or bool(OF_DAEMON_JSON.fullmatch(key))
 
 
 def _planned(service: Section, model: Section, image: Image) -> Settings:

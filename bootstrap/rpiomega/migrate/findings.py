@@ -21,7 +21,6 @@ RECREATE = "run `docker compose up -d --force-recreate` for it, and check that i
 MAX_KEYS = 8  # in one message
 # Docker drops a limit that the kernel does not support, as that of Raspberry Pi OS does for the memory.
 _LIMIT = re.compile(r"HostConfig\.(Blkio|Cpu|Memory|NanoCpus|OomKillDisable|PidsLimit).*")
-_OF_DAEMON_JSON = re.compile(r"HostConfig\.(LogConfig|Ulimits)\..*")
 
 
 def add(candidate: Candidate, project: Project) -> None:
@@ -53,7 +52,7 @@ def note_for(difference: Difference) -> str:
     key = difference.key
     if _LIMIT.fullmatch(key) and difference.planned and difference.running in ([], ["-1"]):
         return f"its limit {key} has no effect now, and will have one"
-    if _OF_DAEMON_JSON.fullmatch(key) and not difference.planned:
+    if comparison.OF_DAEMON_JSON.fullmatch(key) and not difference.planned:
         return f"{key} is not in its files, so it gets the node's default"
     is_clock = any(f"Source={path}" in difference.running for path in CLOCK_FILES)
     if is_clock and sorted([*difference.running, "ReadOnly=true"]) == difference.planned:

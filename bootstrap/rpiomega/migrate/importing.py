@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import tempfile
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
@@ -13,7 +14,7 @@ from omega.apps.model import naming, permissions
 from omega.apps.run import release
 from omega.plans import importing
 from omega.plans.deploy import DeployFacts, Upload, plan_deploy
-from omega.plans.importing import AGAIN, ImportedApp
+from omega.plans.importing import AGAIN, Comparison, ImportedApp
 from omega.system.errors import Failure
 from omega.system.service_data import within
 from rpiomega.apps import lock
@@ -21,8 +22,9 @@ from rpiomega.apps.cluster import SshCluster
 from rpiomega.apps.deploy import listing, run, takeover
 from rpiomega.apps.project import sources
 from rpiomega.errors import BadInput, ChecksFailed, Refused, on_interrupt
-from rpiomega.migrate import table
+from rpiomega.migrate import comparison, table
 from rpiomega.migrate.candidate import Candidate, OldHost
+from rpiomega.migrate.data import COPIED
 from rpiomega.migrate.destination import Destination
 from rpiomega.migrate.examine import Examination, Group, ImportRequest
 from rpiomega.remote.session import Session
@@ -39,7 +41,7 @@ def import_projects(session: Session, request: ImportRequest) -> None:
     :raises SshError: a machine was lost; the same command goes on
     """
     session.require_swarm()
-    with _connected(session, request) as (cluster, host), tempfile.TemporaryDirectory() as scratch:
+    with connected(session, request) as (cluster, host), tempfile.TemporaryDirectory() as scratch:
         request = replace(request, projects=_find_projects(host, request.projects))
         session.say(f"reading the projects on {host.name}")
         examination = Examination(cluster, host, request, Path(scratch))
@@ -58,7 +60,7 @@ def import_projects(session: Session, request: ImportRequest) -> None:
 
 
 @contextlib.contextmanager
-def _connected(session: Session, request: ImportRequest) -> Iterator[tuple[SshCluster, OldHost]]:
+def connected(session: Session, request: ImportRequest) -> Iterator[tuple[SshCluster, OldHost]]:
     """Yield the host of [USER@]HOST, and a cluster that also reaches it."""
     user, _, name = request.host.rpartition("@")
     named = list(map(standalone.project_name, request.projects))
@@ -138,6 +140,7 @@ def _import_all(examination: Examination, groups: Sequence[Group]) -> list[str]:
     if done:
         host = examination.host.name
         session.say("", f"imported: {', '.join(done)}; the originals stay on {host}, stopped (`rpiomega help import`)")
+        session.say(f"before you delete any of their data: rpiomega import {examination.request.host} --check")
     if done and not examination.host.is_node:
         imported = [item for group in groups for item in group if item.name in done]
         versions = [item.record.version for item in imported if item.record]
@@ -168,12 +171,15 @@ def _import_group(examination: Examination, group: Group) -> None:
             raise Refused("cannot_import", "; ".join(problems))
         resumed = [candidate for candidate in group if candidate.is_resumed]
         imported_apps = [_imported_app(destination, item, facts[item.name]) for item in group if not item.is_resumed]
+        comparisons = {item.name: _comparison(item, built[item.name], facts[item.name]) for item in group}
+        for imported_app in imported_apps:
+            imported_app.compare = comparisons[imported_app.name]
         for candidate in resumed:
             cluster.call(node, release.start_received, candidate.name)
         if imported_apps:
             cluster.execute(importing.plan_import(imported_apps, examination.host.name, node, timeout))
         for candidate in group:
-            _finish(examination, current, candidate, facts[candidate.name])
+            _finish(examination, current, candidate, facts[candidate.name], comparisons[candidate.name])
             built[candidate.name].builder.collect()
 
 
@@ -188,6 +194,7 @@ def _write_files(session: Session, candidate: Candidate) -> None:
 def _imported_app(destination: Destination, candidate: Candidate, facts: DeployFacts) -> ImportedApp:
     """Return what to copy. The project's files come from the original too, which has their owners."""
     imported_app = destination.imported_app(candidate, facts.record.version)
+    imported_app.copied = [item.origin for item in candidate.data if item.outcome == COPIED]
     folder = naming.folder_of(candidate.name)
     real_folder = imported_app.trees[0].path
     copied = [folder + transfer.place.removeprefix(real_folder) for transfer in imported_app.transfers]
@@ -197,7 +204,14 @@ def _imported_app(destination: Destination, candidate: Candidate, facts: DeployF
     return imported_app
 
 
-def _finish(examination: Examination, current: SshCluster, candidate: Candidate, facts: DeployFacts) -> None:
+def _comparison(candidate: Candidate, built: run.Built, facts: DeployFacts) -> Comparison:
+    model = built.decision.spec.project.model
+    return functools.partial(comparison.after_start, candidate.original, model, facts.record.version)
+
+
+def _finish(
+    examination: Examination, current: SshCluster, candidate: Candidate, facts: DeployFacts, compare: Comparison
+) -> None:
     """Give a running app its record, supervisor and names. It has accepted writes, so a failure undoes nothing."""
     cluster = examination.cluster
     session = cluster.session
@@ -209,12 +223,15 @@ def _finish(examination: Examination, current: SshCluster, candidate: Candidate,
         plan_deploy(replace(facts, sources={}, removed=None, is_imported=True)).run(current)
         if candidate.is_resumed and handover and not facts.previous:
             version = facts.record.version
+            importing.require_same_settings(cluster, node, candidate.name, compare)
             importing.require_same_answers(cluster, node, version, handover.answers, examination.request.timeout)
         listing.remember(session, candidate.project)
         cluster.call(examination.host.name, originals.set_phase, [candidate.name], originals.FINISHED)
     except Failure as error:
         error.add_note(f"{node} has the newest data of {candidate.name}, and its original stays stopped: {AGAIN}")
-        if error.kind == "other_answers":
-            error.add_note(f"that accepts its answers; to go back instead: rpiomega rm {candidate.name} ({GO_BACK})")
+        if error.kind in ("other_answers", "other_settings"):
+            error.add_note(
+                f"that accepts the app as it is; to go back instead: rpiomega rm {candidate.name} ({GO_BACK})"
+            )
         raise
     candidate.is_finished = True

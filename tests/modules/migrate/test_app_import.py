@@ -1,5 +1,6 @@
 """`import` between real engines: it loses no write, changes no original, and goes back or on after any failure."""
 
+import copy
 import json
 import re
 import subprocess
@@ -9,8 +10,10 @@ import app_site
 import pytest
 import yaml
 from app_stand_ins import add_video_before_the_stop
+from test_import_comparison import IMAGE, SECTIONS, SERVICES
 
 from omega.apps.model import naming
+from omega.apps.run import local_names
 from rpiomega.apps.cluster import SshTransport
 from rpiomega.errors import NodeError
 
@@ -173,6 +176,12 @@ def test_projects_come_from_another_host_together_with_what_they_share(site):
     )
     assert in_git == ""  # even the Compose files have values
 
+    check = ("import", old.daemon.address, "films", "--check")
+    safe = re.findall(r"(?m)^films +(.*?) +safe to delete", site.rpiomega(*check).stdout)
+    assert {"volume films_data", f"{films.folder}/db", f"{films.folder}/passwd", f"{STACKS}/media"} <= set(safe)
+    old.run(f"cd {films.folder}; WORD= docker compose down; echo later >> ../media/books/log")
+    assert re.findall(r"(?m)^films +(\S+) +KEEP", site.rpiomega(*check, code=1).stdout) == [f"{STACKS}/media"]
+
 
 @pytest.mark.long
 def test_on_its_own_node_the_original_stays_whole_and_can_run_again(site):
@@ -186,6 +195,8 @@ def test_on_its_own_node_the_original_stays_whole_and_can_run_again(site):
     shop.assert_taken_over()
     shop.in_app("echo new > /photos/file")
     assert site.master.run("cat /srv/photos/file") == "new"
+    kept = re.findall(r"(?m)^shop +(.*?) +KEEP", shop.bring_in("--check", code=1).stdout)
+    assert kept == ["/srv/photos", "container shop-web-1"]
 
     started = site.master.docker.inspect_container("shop-web-1")["State"]["StartedAt"]
     files = [str(site.folder / path) for path in listed_apps(site)["shop"]["files"]]
@@ -197,6 +208,7 @@ def test_on_its_own_node_the_original_stays_whole_and_can_run_again(site):
 
     before = shop.logs()
     site.rpiomega("rm", "shop", "--volumes", "--yes")
+    assert "safe to delete" not in shop.bring_in("--check", code=1).stdout
     site.master.run(f"cd {shop.folder}; WORD=again docker compose up --detach --force-recreate")
     site.wait("a write of the original", lambda: "again" in shop.logs()["/data"])
     assert all(shop.logs()[path].startswith(log) for path, log in before.items())
@@ -312,6 +324,52 @@ def test_a_project_whose_app_would_differ_keeps_running(site):
         output = original.bring_in(code=1).output
         assert key in output.partition("cannot be imported")[2]
         assert any(container["State"]["Running"] for container in original.containers())
+
+
+@pytest.mark.long
+def test_an_app_with_a_setting_that_the_table_did_not_name_gives_way_to_its_original(site, monkeypatch):
+    wiki = Original(site, site.strangers["old"], "wiki", 8009).up()
+    send = SshTransport.send
+
+    def changing(self, node, request, read_only):
+        if request.function.endswith("survey.read_app"):
+            site.master.run("docker update --restart on-failure wiki-web-1")
+        return send(self, node, request, read_only)
+
+    monkeypatch.setattr(SshTransport, "send", changing)
+    assert "service web differs in HostConfig.RestartPolicy.Name;" in wiki.bring_in(code=1).output
+    assert wiki.is_running()
+    assert site.master.containers(f"{naming.APP_LABEL}=wiki", stopped_too=True) == []
+
+
+@pytest.mark.long
+def test_what_the_cluster_changes_in_every_app_undoes_no_import(site):
+    host = site.master
+    many = Original(site, host, "many", 0)
+    site.registry.publish("many", **IMAGE)
+    services = copy.deepcopy(SERVICES)
+    del services["unstarted"]
+    web = services["web"]
+    web |= {"container_name": many.name, "ports": ["87"], "configs": ["text"], "read_only": False}
+    web["volumes"] = ["data:/data/", "./files:/files:ro,z", "/anonymous", "/dev/null:/null", "memory:/memory"]
+    del web["networks"]["back"]
+    healthcheck = {"test": "sleep 0", "interval": "1s"}  # so that nothing waits for a port
+    services["twice"] = {"scale": 2, "tmpfs": ["/declared"], "networks": ["traefik"]}
+    for service in services.values():
+        service |= {"image": f"{site.registry.host}/many", "healthcheck": healthcheck, "stop_signal": "SIGKILL"}
+    sections = {**SECTIONS, "configs": {"text": {"content": "hello"}}, "networks": {"traefik": {}}}
+    host.run(f"mkdir -p {many.folder}/files; touch {many.folder}/key")
+    many.write("compose.yaml", yaml.safe_dump({"services": services, **sections}))
+    host.run(f"cd {many.folder}; docker compose up --detach")
+    site.master.run(f"mkdir -p $(dirname {local_names.CA}); echo authority > {local_names.CA}")
+    try:
+        many.bring_in()
+        assert site.master.docker.inspect_container(many.name)["HostConfig"]["Dns"] == web["dns"]
+        assert site.master.docker.inspect_container(f"{many.name}-plain-1")["HostConfig"]["Dns"] == [
+            local_names.RESOLVER
+        ]
+    finally:
+        site.master.run(f"rm {local_names.CA}")
 
 
 @pytest.mark.long

@@ -529,13 +529,15 @@ class ImportJournal(Stored):
 
     def write(self):
         answers = [PortAnswer("web", 80, 302, "/login")]
-        record = originals.Handover(originals.HANDED_OVER, "pi2", answers, ["c0ffee"], {"c0ffee": {"Name": "always"}})
+        policies = {"c0ffee": {"Name": "always"}}
+        record = originals.Handover(originals.HANDED_OVER, "pi2", answers, ["c0ffee"], policies, {"/srv/blog": 7}, 9)
         originals._write("blog", record)
 
     def check(self):
         record = originals.read("blog")
         assert (record.phase, record.node, record.answers[0].status) == (originals.HANDED_OVER, "pi2", 302)
         assert [record.policies[container] for container in record.running] == [{"Name": "always"}]
+        assert (record.copied, record.stopped_at) in [(None, 0), ({"/srv/blog": 7}, 9)]
 
 
 def check_checkpoint(checkpoint):

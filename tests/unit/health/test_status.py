@@ -848,10 +848,31 @@ def test_only_the_owners_own_service_may_be_scaled_to_zero(site, facts):
 
 
 def test_an_import_that_has_left_the_original_stopped_is_an_error_until_the_app_is_deployed(site, facts):
-    facts["w"]["stopped_imports"] = ["shop"]
+    facts["w"]["originals"] = {"shop": {"is_stopped": True}}
     assert "rpiomega import w shop" in evaluate_facts(site, facts)[1]["w", "import"].hint
     facts["a"]["deployed"] = {"shop": {"running": 1, "desired": 1}}
     assert evaluate_facts(site, facts)[1] == {}
+
+
+@pytest.mark.parametrize(
+    ("original", "has_app", "severity"),
+    [
+        ({"is_running": True}, True, "error"),
+        ({"is_stopped": True, "has_run": True}, True, "warning"),
+        ({"changed": "/srv/shop/consume"}, True, "warning"),
+        ({"is_stopped": True}, False, "note"),
+        ({"is_stopped": True}, True, None),
+        ({"is_running": True, "changed": "/srv/shop/db"}, False, None),
+        ({}, False, None),
+    ],
+)
+def test_an_original_is_reported_unless_it_or_its_app_has_all_writes(site, facts, original, has_app, severity):
+    facts["w"]["originals"] = {"shop": {"is_finished": True, **original}}
+    if has_app:
+        facts["a"]["deployed"] = {"shop": {"running": 1, "desired": 1}}
+        facts["b"]["apps"] = {"shop": {"services": {"web": {"state": "running"}}}}
+    finding = evaluate_facts(site, facts)[1].get(("w", "import"))
+    assert (finding and finding.severity) == severity
 
 
 def test_a_worker_does_not_speak_for_the_cluster(site, facts):

@@ -2,6 +2,8 @@
 
 import contextlib
 import copy
+import os
+import shutil
 from pathlib import Path
 from urllib.parse import parse_qs, urlsplit
 
@@ -10,14 +12,17 @@ from simulated_docker import SimulatedNode, version_of
 
 from omega.apps.data import store
 from omega.apps.data.model import ASIDE
-from omega.apps.migrate import answers, arrival, originals
+from omega.apps.migrate import answers, arrival, original_data, originals
 from omega.apps.migrate.answers import PortAnswer
+from omega.apps.migrate.original_data import CopiedPath, OriginalState
+from omega.apps.migrate.survey import Mount, Original, OriginalContainer
 from omega.apps.model.naming import PROJECT_LABEL, SERVICE_LABEL
 from omega.apps.model.trees import Tree
 from omega.apps.model.version import AppVersion
 from omega.apps.run import docker_api, release
 from omega.system import layout
 from omega.system.errors import Failure
+from rpiomega.migrate import original_check
 
 
 class PowerCut(BaseException):
@@ -40,13 +45,15 @@ class Engine:
         self.containers[name] = {
             "Id": name,
             "Name": f"/shop-{name}-1",
-            "State": {"Status": status},
+            "State": {"Status": status, "StartedAt": "2020-01-01T00:00:00Z"},
+            "Mounts": [],
             "Config": {"Labels": {PROJECT_LABEL: "shop", SERVICE_LABEL: name, **dict(labels)}},
             "HostConfig": {"RestartPolicy": {"Name": policy}, "NetworkMode": "shop_default"},
         }
 
     def listed(self, *_labels):
-        return [{"Id": name, "Labels": item["Config"]["Labels"]} for name, item in self.containers.items()]
+        items = self.containers.values()
+        return [{**item, "Names": [item["Name"]], "Labels": item["Config"]["Labels"]} for item in items]
 
     def request(self, method, path, body=None):
         _, _, name, action = urlsplit(path).path.split("/")
@@ -78,7 +85,7 @@ def engine(tmp_path, monkeypatch):
 
 
 def test_stopped_originals_free_their_names_and_stay_down_after_a_boot(engine):
-    originals.stop({"shop": []}, "pi1")
+    originals.stop({"shop": []}, "pi1", {})
     assert engine.stops.index("web") < engine.stops.index("db")
     for name, container in engine.containers.items():
         assert container["State"]["Status"] == "exited"
@@ -92,9 +99,9 @@ def test_an_interrupted_and_repeated_stop_is_undone_exactly(engine, cut_at):
     page = PortAnswer("web", 80, 200)
     engine.cut_at = cut_at
     with contextlib.suppress(PowerCut):
-        originals.stop({"shop": [page]}, "pi1")
+        originals.stop({"shop": [page]}, "pi1", {})
     engine.cut_at = None
-    originals.stop({"shop": []}, "pi1")
+    originals.stop({"shop": []}, "pi1", {})
     assert originals.read("shop").answers == [page]
 
     originals.resume(["shop"])
@@ -103,7 +110,7 @@ def test_an_interrupted_and_repeated_stop_is_undone_exactly(engine, cut_at):
 
 
 def test_an_original_that_was_started_again_is_not_handed_over(engine):
-    originals.stop({"shop": []}, "pi1")
+    originals.stop({"shop": []}, "pi1", {})
     engine.request("POST", "/containers/db/start")
     with pytest.raises(Failure):
         originals.set_phase(["shop"], originals.HANDED_OVER)
@@ -150,11 +157,75 @@ def test_the_copy_of_a_part_that_another_container_mounts_is_never_dropped(tmp_p
     assert book.read_text() == "once upon a time"
 
 
-def test_an_original_is_listed_as_stopped_until_its_import_ends_or_is_undone(engine):
-    originals.stop({"shop": []}, "pi1")
-    assert originals.list_stopped() == ["shop"]
+def test_an_original_is_stopped_until_it_is_started_or_removed(engine):
+    originals.stop({"shop": []}, "pi1", {})
+    assert original_data.states() == {"shop": OriginalState(is_stopped=True)}
     originals.set_phase(["shop"], originals.FINISHED)
-    assert originals.list_stopped() == []
-    originals.set_phase(["shop"], originals.HANDED_OVER)
     engine.containers["web"]["State"]["Status"] = "running"
-    assert originals.list_stopped() == []
+    assert original_data.states() == {"shop": OriginalState(is_finished=True, is_running=True)}
+    engine.containers.clear()
+    assert original_data.states() == {"shop": OriginalState(is_finished=True)}
+
+
+@pytest.fixture
+def data(engine, tmp_path, monkeypatch):
+    """The directory that the import of shop has copied."""
+    monkeypatch.setattr(layout, "APP_VERSIONS", str(tmp_path / "versions"))
+    monkeypatch.setattr(docker_api, "engine", lambda *_: {"Volumes": []})
+    folder = tmp_path / "data"
+    (folder / "2024").mkdir(parents=True)
+    (folder / "2024/scan").write_text("first")
+    (folder / "certificate").write_text("first")
+    originals.stop({"shop": []}, "pi1", {"shop": {str(folder): 0}})
+    return folder
+
+
+def objections(replaced=("shop",)):
+    return [item.objection for item in original_data.check_copied("shop", list(replaced))]
+
+
+@pytest.mark.parametrize(("file", "is_at_top"), [("new", True), ("certificate", True), ("2024/scan", False)])
+def test_the_check_finds_each_change_and_status_those_at_the_top_until_the_data_is_deleted(data, file, is_at_top):
+    assert objections() == [""]
+    assert not original_data.states()["shop"].changed
+    (data / file).write_text("later")
+    os.utime(data / file, (0, 0))
+    assert "changed" in objections()[0]
+    assert bool(original_data.states()["shop"].changed) == is_at_top
+    shutil.rmtree(data)
+    assert objections() == []
+    assert not original_data.states()["shop"].changed
+
+
+def test_a_change_between_an_early_copy_and_the_stop_counts(data):
+    originals.stop({"shop": []}, "pi1", {"shop": {str(data): 60}})
+    assert "changed" in objections()[0]
+
+
+def test_an_original_that_has_run_again_is_reported(data, engine):
+    assert not original_data.states()["shop"].has_run
+    engine.containers["db"]["State"]["StartedAt"] = "2999-01-01T00:00:00Z"
+    assert original_data.states()["shop"].has_run
+
+
+def test_data_that_a_process_or_another_projects_container_uses_is_kept(data, engine, monkeypatch):
+    with (data / "2024/scan").open():
+        assert objections() == [f"process {os.getpid()} uses it"]
+    monkeypatch.setattr(original_data, "is_system_path", lambda path: False)  # as /tmp is
+    engine.containers["web"]["Mounts"] = [{"Type": "bind", "Source": str(data / "2024")}]
+    assert objections() == [""]
+    assert objections(replaced=[]) == ["the container shop-web-1 uses it"]
+
+
+def test_only_what_the_record_names_as_copied_is_called_safe():
+    mounts = [Mount("/db", True, "/srv/shop/db"), Mount("/films", True, "/mnt/films")]
+    container = OriginalContainer("shop-web-1", "exited", mounts=mounts, unsaved=["/app/albums.db"])
+    original = Original("shop", "/srv/shop", [], [], [container], idle_volumes=["shop_dumps"])
+    record = originals.Handover(originals.FINISHED, "pi1", copied={"/srv/shop/db": 1})
+    found = dict(original_check.verdicts(record, [CopiedPath("/srv/shop/db")], original))
+    assert found.pop("/srv/shop/db") == original_check.SAFE
+    assert found.keys() == {"/mnt/films", "volume shop_dumps", "container shop-web-1"}
+    assert original_check.SAFE not in found.values()
+
+    ((_, verdict),) = original_check.verdicts(originals.Handover(originals.FINISHED, "pi1"), [], original)
+    assert "unknown" in verdict

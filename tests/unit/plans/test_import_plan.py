@@ -131,8 +131,9 @@ class Machines(Cluster):
         return []
 
 
-def bring_in(machines):
+def bring_in(machines, settings=()):
     imported_app = ImportedApp(version_of(), [Transfer("/old/db", "/app/db", "./db")], [Tree("/app")])
+    imported_app.compare = lambda containers: list(settings)
     plan_import([imported_app], "old", "new", 30).run(machines)
 
 
@@ -159,6 +160,15 @@ def test_other_answers_bring_the_original_back_and_the_apps_writes_are_kept():
     assert failure.value.kind == "other_answers"
     assert machines.running == {"old"}
     assert {*machines.original, *machines.kept} == set(machines.accepted)
+
+
+def test_other_settings_bring_the_original_back_without_a_wait_for_answers():
+    machines = Machines()
+    with pytest.raises(Failure) as failure:
+        bring_in(machines, ["service web differs in Config.User"])
+    assert failure.value.kind == "other_settings"
+    assert machines.running == {"old"}
+    assert Call("new", "activate") not in machines.calls
 
 
 @pytest.mark.parametrize("fault", FAULTS)

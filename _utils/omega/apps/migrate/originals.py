@@ -7,7 +7,6 @@ boot, and gets `files.BACKUP_SUFFIX`, so that the app can have its name. A recor
 
 from __future__ import annotations
 
-import contextlib
 import glob
 import graphlib
 import os
@@ -17,7 +16,7 @@ from dataclasses import asdict, dataclass, field, replace
 from typing import Annotated, Any, Optional
 from urllib.parse import quote
 
-from omega.apps.migrate import standalone
+from omega.apps.migrate import standalone, tree
 from omega.apps.migrate.answers import PortAnswer
 from omega.apps.model.naming import APP_LABEL, PROJECT_LABEL, SERVICE_LABEL
 from omega.apps.run.docker_api import engine
@@ -42,6 +41,8 @@ class Handover:
     :param answers: those of the original, before it was stopped
     :param running: the IDs of the containers that were running then
     :param policies: {container ID: its RestartPolicy}
+    :param copied: {path: the `tree.flush` time after which a change may be missing in its copy}; None if unknown
+    :param stopped_at: the same kind of time, when all containers had stopped
     """
 
     phase: Annotated[str, Matches(f"{STOPPED}|{HANDED_OVER}|{FINISHED}")]
@@ -49,6 +50,8 @@ class Handover:
     answers: list[PortAnswer] = field(default_factory=list)
     running: list[str] = field(default_factory=list)
     policies: dict[str, Any] = field(default_factory=dict)
+    copied: Optional[dict[str, int]] = None
+    stopped_at: int = 0
 
 
 def read(project: str) -> Optional[Handover]:
@@ -58,17 +61,14 @@ def read(project: str) -> Optional[Handover]:
     return schema.decode(Handover, formats.IMPORT_JOURNAL.loads(text, path), path) if text is not None else None
 
 
-def list_stopped() -> list[str]:
-    """Return the projects that an import has stopped and not finished, and that nobody has started or removed since."""
-    stopped = []
-    for path in sorted(glob.glob(_file_of("*"))):
-        project = os.path.basename(path).removesuffix(".json")
-        with contextlib.suppress(ValueError):  # a damaged record must not hide the node's other facts
-            record = read(project)
-            containers = containers_of(project) if record and record.phase != FINISHED else []
-            if containers and not any(map(is_active, containers)):
-                stopped.append(project)
-    return stopped
+def list_projects() -> list[str]:
+    """Return the projects that have a record."""
+    return [os.path.basename(path).removesuffix(".json") for path in sorted(glob.glob(_file_of("*")))]
+
+
+def read_all() -> dict[Name, Handover]:
+    """Return the records by their projects."""
+    return {project: record for project in list_projects() if (record := read(project))}
 
 
 def containers_of(project: str) -> list[dict[str, Any]]:
@@ -82,12 +82,19 @@ def is_active(container: dict[str, Any]) -> bool:
     return container["State"]["Status"] in ACTIVE
 
 
-def stop(answers: dict[str, list[PortAnswer]], node: str) -> None:
-    """Stop the projects of {project: what it answers} together, for their import to a node. It can be repeated."""
+def stop(answers: dict[str, list[PortAnswer]], node: str, copied: dict[str, dict[str, float]]) -> None:
+    """
+    Stop the projects of {project: what it answers} together, for their import to a node. It can be repeated.
+
+    :param copied: {project: {path that the node gets: the seconds since its last copy began, or 0 if that follows}}
+    """
+    called = tree.flush([])
     containers = []
+    records = {}
     for project, before in answers.items():
         own = containers_of(project)
-        _write(project, _new_record(own, read(project), node, before))
+        records[project] = _new_record(own, read(project), node, before)
+        _write(project, records[project])
         containers += own
     for container in containers:
         engine("POST", f"/containers/{container['Id']}/update", {"RestartPolicy": NO_RESTART})
@@ -96,6 +103,10 @@ def stop(answers: dict[str, list[PortAnswer]], node: str) -> None:
             list(workers.map(lambda container: engine("POST", f"/containers/{container['Id']}/stop"), wave))
     for container in containers:
         _rename(container, name_of(container) + files.BACKUP_SUFFIX)
+    for project, ages in copied.items():
+        stopped = tree.flush(ages)
+        times = {path: called - int(age * 10**9) if age else stopped for path, age in ages.items()}
+        _write(project, replace(records[project], copied=times, stopped_at=stopped))
     os.sync()
 
 

@@ -241,6 +241,13 @@ def read(only: Optional[list[str]] = None, named: Optional[list[str]] = None) ->
     )
 
 
+def read_app(name: str) -> list[OriginalContainer]:
+    """Return the containers of an app's services, to compare them with those of its original."""
+    inventory = _read_inventory()
+    listed = docker_api.containers(f"{APP_LABEL}={name}", f"{standalone.ONE_OFF_LABEL}=False")
+    return [_container(details, inventory) for details in _inspect([item["Id"] for item in listed])]
+
+
 def _divide_standalone(
     inventory: _Inventory, named: Collection[str], taken: Collection[str]
 ) -> tuple[dict[str, list[str]], list[str]]:

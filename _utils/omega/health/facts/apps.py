@@ -7,7 +7,7 @@ from collections.abc import Collection, Sequence
 
 from omega.agent import api
 from omega.agent.board import Board
-from omega.apps.migrate import originals
+from omega.apps.migrate import original_data
 from omega.apps.run import crashes, docker_api, inspection, oom_kills
 from omega.board import usage
 from omega.health.facts import owners
@@ -25,7 +25,7 @@ def read(board: Board, request: FactsRequest, engine: Engine) -> AppFacts:
     volumes = _non_empty_volumes(board)
     return AppFacts(
         apps=inspection.states(),
-        stopped_imports=originals.list_stopped(),
+        originals=original_data.states(),
         lacks_supervisor_image=docker_api.lacks_supervisor_image(),
         crashes=crashes.read(),
         oom_kills=oom_kills.read(),

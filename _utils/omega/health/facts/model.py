@@ -8,6 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Annotated, Any, Optional
 
+from omega.apps.migrate.original_data import OriginalState
 from omega.apps.model.state import AppState
 from omega.apps.records.update_notices import Notice
 from omega.apps.run.crashes import Crashes
@@ -60,7 +61,7 @@ class FactsRequest:
 class AppFacts:
     """The section ``apps``: what runs on this node.
 
-    :param stopped_imports: the Compose projects that an unfinished import has stopped
+    :param originals: the Compose projects that an import has stopped on this node
     :param lacks_supervisor_image: so no app can start on this node
     :param absent_disks: the mount points of /etc/fstab that are not mounted
     :param volumes: the names of the non-empty volumes
@@ -69,7 +70,7 @@ class AppFacts:
     """
 
     apps: dict[Name, AppState] = field(default_factory=dict)
-    stopped_imports: list[Name] = field(default_factory=list)
+    originals: dict[Name, OriginalState] = field(default_factory=dict)
     lacks_supervisor_image: bool = False
     crashes: Crashes = field(default_factory=Crashes)
     oom_kills: list[OomKill] = field(default_factory=list)

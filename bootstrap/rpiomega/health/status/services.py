@@ -6,6 +6,7 @@ import shlex
 from collections import Counter
 from collections.abc import Iterator
 
+from omega.apps.migrate.original_data import OriginalState
 from omega.apps.model import naming
 from omega.apps.model.state import FAILING, RUNNING, STOPPED, ServiceState
 from omega.apps.records import supervisor_service
@@ -32,7 +33,7 @@ def check(cluster: ClusterView) -> Iterator[Finding]:
         yield from _former_copies(cluster, name, service)
     yield from _not_deployed(cluster)
     yield from _missing_ingress(cluster)
-    yield from _stopped_imports(cluster)
+    yield from _originals(cluster)
     yield from _supervisor_images(cluster)
     yield from _oom_kills(cluster)
     yield from _volume_copies(cluster)
@@ -161,7 +162,8 @@ def _not_deployed(cluster: ClusterView) -> Iterator[Finding]:
         message = f"the swarm lacks {', '.join(missing)}, probably after an interrupted rebuild or `docker service rm`"
         yield Finding(master, "not-deployed", "error", message, apply_hint())
 
-    importing = {name for facts in cluster.facts.values() for name in facts.stopped_imports}  # see `_stopped_imports`
+    originals = [item for facts in cluster.facts.values() for item in facts.originals.items()]
+    importing = {name for name, state in originals if state.is_stopped and not state.is_finished}  # see `_original`
     for node, facts in cluster.facts.items():
         for name in missing_from_swarm(facts.apps.keys() - recorded - importing, cluster.services):
             app = facts.apps[name]
@@ -179,16 +181,35 @@ def _missing_ingress(cluster: ClusterView) -> Iterator[Finding]:
         yield Finding(cluster.site.master.name, "not-deployed", "error", message, apply_hint())
 
 
-def _stopped_imports(cluster: ClusterView) -> Iterator[Finding]:
-    """Yield the projects of nodes that an import has stopped, and that it has not deployed as apps."""
+def _originals(cluster: ClusterView) -> Iterator[Finding]:
+    """Yield the findings about the projects that an import has stopped on a node."""
     if not cluster.swarm_nodes:  # no manager can list the services
         return
     for node, facts in cluster.facts.items():
-        for name in facts.stopped_imports:
-            if name not in cluster.services:
-                message = f"the import of {name} has not finished, and its original is stopped"
-                hint = f"unless the import is still running: rpiomega import {node} {name}"
-                yield Finding(node, "import", "error", message, hint)
+        for name, original in facts.originals.items():
+            yield from _original(cluster, node, name, original)
+
+
+def _original(cluster: ClusterView, node: str, name: str, original: OriginalState) -> Iterator[Finding]:
+    copies = [cluster.app_on(other, name) for other in cluster.facts]
+    is_deployed = name in cluster.services
+    check = f"rpiomega import {node} {name} --check"
+    if original.is_running and any(app.count_running(app.services) for app in copies):
+        message = f"both the app {name} and its original run, so each misses the other's writes"
+        hint = f"stop the original, and the cron job or unit that has started it; then: {check}"
+        yield Finding(node, "import", "error", message, hint)
+    elif is_deployed and (original.changed or original.has_run):
+        event = f"has changed in {original.changed}" if original.changed else "has run"
+        message = f"the original of {name} {event} since the import, and the app does not get such changes"
+        yield Finding(node, "import", "warning", message, f"{check}; see `rpiomega help import changed-originals`")
+    elif not is_deployed and original.is_stopped and not original.is_finished:
+        message = f"the import of {name} has not finished, and its original is stopped"
+        hint = f"unless the import is still running: rpiomega import {node} {name}"
+        yield Finding(node, "import", "error", message, hint)
+    elif not is_deployed and original.is_stopped:
+        message = f"the app {name} was removed, and its original is still stopped"
+        hint = "start or remove the original: see `rpiomega help import what-happens-to-the-originals`"
+        yield Finding(node, "import", "note", message, hint)
 
 
 def _diagnose(cluster: ClusterView, name: str, service: Service) -> tuple[str, str, str]:

@@ -1,0 +1,94 @@
+"""`rpiomega import --check`: says which old volumes and folders of imported projects are safe to delete."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from omega.apps.migrate import original_data, originals, standalone
+from omega.apps.migrate.original_data import CopiedPath
+from omega.apps.migrate.originals import Handover
+from omega.apps.migrate.survey import Original
+from omega.apps.model.state import FINISHED, RUNNING
+from omega.apps.run import control
+from omega.plans.cluster import Cluster
+from omega.system.service_data import is_system_path, within
+from rpiomega.errors import BadInput, ChecksFailed
+from rpiomega.migrate import importing
+from rpiomega.migrate.examine import ImportRequest
+from rpiomega.output.report import aligned
+from rpiomega.remote.session import Session
+
+HEADER = ("PROJECT", "ORIGINAL", "VERDICT")
+SAFE = "safe to delete"
+UNKNOWN = "unknown: an earlier release has imported it, and has not recorded what it copied"
+
+
+def check_originals(session: Session, request: ImportRequest) -> None:
+    """Print a verdict on each volume and folder that a host's imported projects have left. Change nothing.
+
+    :raises BadInput: a named project was not imported from this host
+    :raises ChecksFailed: one of them must be kept
+    """
+    session.require_swarm()
+    with importing.connected(session, request) as (cluster, host):
+        records = cluster.query(host.name, originals.read_all)
+        names = [name if name in records else standalone.project_name(name) for name in request.projects]
+        if unknown := [name for name in names if name not in records]:
+            raise BadInput(f"{', '.join(unknown)} was not imported from {host.name}", "name no project, to check all")
+        surveyed = {original.name: original for original in host.survey.projects}
+        obstacles = {name: _obstacle(cluster, name, record, surveyed.get(name)) for name, record in records.items()}
+        replaced = [name for name, obstacle in obstacles.items() if not obstacle]
+        rows = []
+        for name in names or records:
+            if obstacles[name]:
+                rows.append((name, "all", f"KEEP: {obstacles[name]}"))
+                continue
+            copied = cluster.call(host.name, original_data.check_copied, name, replaced)
+            rows += [(name, *verdict) for verdict in verdicts(records[name], copied, surveyed.get(name))]
+    if not rows:
+        session.say(f"{host.name} has no data left that an import has copied")
+        return
+    session.say(*aligned([HEADER, *rows]), "", "What is not listed was not checked, such as the rest of each folder.")
+    if any(verdict != SAFE for _, _, verdict in rows):
+        raise ChecksFailed
+
+
+def _obstacle(cluster: Cluster, name: str, record: Handover, original: Original | None) -> str:
+    """Return why the app has not replaced a project; or ""."""
+    if original and original.is_active:
+        return "the original runs"
+    if record.phase != originals.FINISHED:
+        return "its import has not finished"
+    node = cluster.placement.holder(name)
+    if not node or name not in cluster.read_app_records():
+        return "the cluster has no such app"
+    app = cluster.query(node, control.read_state, name)
+    is_ready = app and app.services and all(item.state in (RUNNING, FINISHED) for item in app.services.values())
+    if not app or not is_ready or app.problem or app.phase:
+        return f"the app does not run; see `rpiomega ps {name}`"
+    return ""
+
+
+def verdicts(record: Handover, copied: Sequence[CopiedPath], original: Original | None) -> Iterator[tuple[str, str]]:
+    """Yield (volume, path or container, its verdict) for a project whose app runs. `original`: if it has containers."""
+    if record.copied is None:
+        yield "all", f"KEEP: {UNKNOWN}"
+        return
+    for item in copied:
+        label = f"volume {item.volume}" if item.volume else item.path
+        yield label, f"KEEP: {item.objection}" if item.objection else SAFE
+    if not original:
+        return
+
+    others = {f"volume {name}" for name in original.idle_volumes} - {f"volume {item.volume}" for item in copied}
+    for mount in original.mounts:
+        if mount.path and any(within(mount.path, path) for path in record.copied):
+            continue
+        if mount.volume:
+            others.add(f"volume {mount.volume}")
+        elif mount.path and not is_system_path(mount.path):
+            others.add(mount.path)
+    yield from ((label, "KEEP: it was not copied, and the app may use it") for label in sorted(others))
+    for container in original.containers:
+        if container.unsaved:
+            yield f"container {container.name}", f"KEEP: it has files outside its mounts: {container.unsaved[0]}"
