@@ -20,6 +20,13 @@ from rpiomega.remote.session import Session
 @click.option("--allow", multiple=True, metavar="PERMISSION", help="With --yes: allow what the table lists, or `all`.")
 @click.option("--with-registry-auth", is_flag=True, help="Pull with root's `docker login` of the manager.")
 @click.option("--check", is_flag=True, help="Import nothing: say which data of the originals is safe to delete.")
+@click.option(
+    "--leave-behind",
+    multiple=True,
+    metavar="CONTAINER|PATH",
+    help="Import although this container, or the program that uses this path, stays on HOST.",
+)
+@click.option("--details", is_flag=True, help="Show each mount and note, in place of the summary of a long table.")
 @proxy_option
 @options.timeout
 @options.connection(wait=10)

@@ -11,6 +11,7 @@ from omega.apps.model import mounts, ownership
 from omega.apps.model.ownership import Claim
 from omega.system.service_data import is_anonymous, is_system_path, within
 from rpiomega.apps.project.compose import Project
+from rpiomega.migrate.note import Note
 
 LARGE = 5 * 10**9  # bytes; on its own node, more is not copied
 
@@ -37,6 +38,8 @@ class DataPath:
     :param place: IN_FOLDER, HOST_PATH or EXTERNAL
     :param node_path: of a HOST_PATH, if the override file names another than `origin`
     :param outcome: COPIED, STAYS or FOUND; `destination` decides that
+    :param writers: the programs of the old host that use it, such as Samba, and that a copy would lose
+    :param outer_writers: (path, program) of those that may change it, but are no reason to keep it there
     """
 
     origin: str
@@ -49,6 +52,8 @@ class DataPath:
     place: str = IN_FOLDER
     node_path: str = ""
     outcome: str = COPIED
+    writers: list[str] = field(default_factory=list)
+    outer_writers: list[tuple[str, str]] = field(default_factory=list)
 
     @property
     def is_file(self) -> bool:
@@ -115,7 +120,7 @@ def choose_places(
     data: Collection[DataPath], original: Original, project: Project, others: Collection[Mount], is_in_place: bool
 ) -> None:
     """
-    Set the `place` of each of a project's mounts, whose `facts` are known.
+    Set the `place` of each of a project's mounts, whose `facts` and `writers` are known.
 
     :param others: the mounts of the host's other containers
     :param is_in_place: the app will run on the same machine
@@ -126,7 +131,7 @@ def choose_places(
     secrets = file_mounts(project)
     paths = []
     for item in data:
-        stays = is_in_place and item.facts.size > LARGE and not is_anonymous(item.volume)
+        stays = is_in_place and (item.facts.size > LARGE or bool(item.writers)) and not is_anonymous(item.volume)
         if not item.origin or item.volume in external or (item.is_plain_volume and stays):
             item.place = EXTERNAL
         elif not item.is_plain_volume and not secrets.keys() >= set(item.users):
@@ -142,14 +147,14 @@ def _not_own(paths: Collection[DataPath], original: Original, others: Collection
     """Return the paths that are not wholly the project's. Readers count too: they would miss a path that moves."""
     claims = [Claim(mount.path, "", ownership.LIBRARY) for mount in others if mount.path]
     for item in paths:
-        use = ownership.OWN if _is_in_folder(item, original.folder) else ownership.LIBRARY
+        use = ownership.OWN if is_in_folder(item, original.folder) else ownership.LIBRARY
         claims.append(Claim(item.origin, original.name, use))
     left = ownership.paths_left(original.name, claims)
     return [item for item in paths if any(within(path, item.origin) for path in left)]
 
 
-def _is_in_folder(item: DataPath, folder: str) -> bool:
-    """A link or a mount may lead from a project's folder to a disk."""
+def is_in_folder(item: DataPath, folder: str) -> bool:
+    """Return whether a path is in a project's folder. A link or a mount may lead from there to a disk."""
     facts = item.facts
     is_disk = facts.is_share or (facts.disk != folder and within(facts.disk, folder))
     is_plain = facts.kind in ("file", "directory") and facts.real.endswith(item.origin.removeprefix(folder))
@@ -175,7 +180,8 @@ def other_users(data: Collection[DataPath], containers: Collection[OriginalConta
             continue
         for container in containers:
             if any(_shares(item, mount) for mount in container.mounts):
-                yield f"the container {container.name} goes on using the original of {item.label}"
+                topic = f"the container {container.name} goes on using the original"
+                yield Note(f"{topic} of {item.label}", topic, [item.label])
 
 
 def _shares(item: DataPath, mount: Mount) -> bool:

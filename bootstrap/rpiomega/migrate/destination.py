@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
@@ -25,6 +26,7 @@ from rpiomega.apps.locations import mounts_of
 from rpiomega.apps.project.compose import DOCKER_VOLUMES
 from rpiomega.migrate.candidate import Candidate, OldHost
 from rpiomega.migrate.data import COPIED, EXTERNAL, FOUND, HOST_PATH, IN_FOLDER, STAYS, DataPath
+from rpiomega.migrate.note import Note
 
 
 class Destination:
@@ -53,6 +55,16 @@ class Destination:
             item.outcome = self._choose_outcome(item)
             if item.outcome == COPIED and item.facts.obstacle:
                 self._problems.append(item.facts.obstacle)
+            if item.writers and not self._reaches_the_original(item):
+                cause = f"{item.label} is used by {', '.join(item.writers)} on {host.name}"
+                hint = f"end that first, or add --leave-behind {shlex.quote(item.origin)} and set it up on {node} again"
+                self._problems.append(f"{cause}, and later changes would not reach the app; {hint}")
+
+    def _reaches_the_original(self, item: DataPath) -> bool:
+        """Return whether the app will have the very files of the original, and no copy."""
+        if item.outcome == FOUND and item.place == HOST_PATH:
+            return self._paths[_path_of(item)].is_share
+        return item.outcome == STAYS
 
     def _choose_outcome(self, item: DataPath) -> str:
         if item.place == IN_FOLDER:
@@ -131,7 +143,7 @@ class Destination:
         return list(dict.fromkeys([*self._problems, *self._network_problems(), *self._space_problems()]))
 
     def notes(self, candidate: Candidate) -> Iterator[str]:
-        """Yield what a project's owner must know about the data that the node has already."""
+        """Yield what a project's owner must know about the data that the node has already, or that others use."""
         if candidate.is_resumed:
             return
         if self._paths[naming.folder_of(candidate.name)].has_content:
@@ -139,6 +151,13 @@ class Destination:
         for item in candidate.data:
             if item.outcome == FOUND and item.place == HOST_PATH and not item.facts.is_share:
                 yield f"{self._node} has {item.label} already, and the app gets that copy"
+            if item.outcome == STAYS and item.writers:
+                cause = f"used by {', '.join(item.writers)}"
+                yield Note(f"{item.label} stays where it is, {cause}", f"data stays where it is, {cause}", [item.label])
+            if not self._reaches_the_original(item):
+                for path, writer in item.outer_writers:
+                    topic = f"changes by {writer} will not reach the copied data"
+                    yield Note(f"changes by {writer} in {path} will not reach the copied data", topic, [path])
 
     def permissions(self, data: Sequence[DataPath]) -> dict[str, str]:
         """Return {name: effect} for the copies that could take the node over, however the project mounts them."""

@@ -36,9 +36,10 @@ from rpiomega.apps.project import compose, names
 from rpiomega.apps.project.app import convert
 from rpiomega.apps.project.compose import Project
 from rpiomega.errors import BadInput, Refused
-from rpiomega.migrate import data, fetch, findings, override, running_values
+from rpiomega.migrate import data, dependencies, fetch, findings, override, running_values
 from rpiomega.migrate.candidate import Candidate, OldHost
 from rpiomega.migrate.destination import Destination
+from rpiomega.migrate.note import Note
 from rpiomega.migrate.proxy import ProxyImport
 
 Group = list[Candidate]
@@ -46,7 +47,11 @@ Group = list[Candidate]
 
 @dataclass(frozen=True)
 class ImportRequest:
-    """The arguments of `rpiomega import`. `host`: [USER@]HOST, or a node. `timeout`: seconds."""
+    """
+    The arguments of `rpiomega import`. `host`: [USER@]HOST, or a node. `timeout`: seconds.
+
+    :param leave_behind: the containers that projects may lose, and the paths whose writers they may lose
+    """
 
     host: str
     projects: tuple[str, ...] = ()
@@ -55,6 +60,8 @@ class ImportRequest:
     with_registry_auth: bool = False
     timeout: int = 300
     proxy: str = ""
+    leave_behind: tuple[str, ...] = ()
+    details: bool = False
 
 
 class Examination:
@@ -69,6 +76,7 @@ class Examination:
         self._deployed = cluster.read_records()
         self._examined = {original.name: _ids(original) for original in host.survey.projects}
         self._users = _index_by_data(host.survey)
+        self._writers = dependencies.index_writers()
         self._load = Counter(map(cluster.placement.holder, cluster.placement.apps))  # apps on each node
         self.is_in_place = host.is_node and request.node in ("", host.name)
         self.proxy_lines: list[str] = []  # after `find_groups`: what becomes of the owner's proxy
@@ -79,6 +87,7 @@ class Examination:
         wanted = set(self.request.projects) or {item.name for item in pending if _is_in_use(item)}
         # Elsewhere, a project that was not named comes along with those that need it.
         relevant = [item for item in pending if item.name in wanted or _is_in_use(item)]
+        self._writers = dependencies.index_writers(self._find_writers(relevant))
         candidates = [self._read(original) for original in relevant]
         proxy = ProxyImport(self.cluster, self.host, self.request.proxy, self._deployed, self.is_in_place)
         candidates, self.proxy_lines = proxy.settle(candidates, self._read_others(relevant), wanted)
@@ -88,7 +97,9 @@ class Examination:
 
         found = [group for group in self._partition(candidates) if any(item.name in wanted for item in group)]
         found.sort(key=lambda group: any(candidate.is_proxy for candidate in group))
+        staying = self._staying_containers(candidates)
         for group in found:
+            self._check_containers(group, staying)
             self._place(group)
         self._add_shared_findings([candidate for group in found for candidate in group if not candidate.problems])
         return found
@@ -101,6 +112,34 @@ class Examination:
         is_listed = original.name in self.cluster.session.site.apps
         phase = original.handover.phase
         return phase == originals.FINISHED or (phase == originals.HANDED_OVER and is_listed)
+
+    # -- what the projects depend on -----------------------------------------------------------------------
+
+    def _find_writers(self, projects: Collection[Original]) -> dict[str, str]:
+        """Return {path of the old host: the file server or process that uses it}."""
+        mounts = [mount for original in projects for mount in original.mounts]
+        paths = {mount.path for mount in mounts if mount.path and (mount.volume or not is_system_path(mount.path))}
+        return self.cluster.query(self.host.name, survey.find_writers, sorted(paths)) if paths else {}
+
+    def _assign_writers(self, candidate: Candidate) -> None:
+        if not candidate.is_resumed:
+            dependencies.assign_writers(candidate, self._writers, self.request.leave_behind)
+        elif self.is_in_place:  # a writer may have come or gone since the app got its data
+            sources = self.cluster.query(self.host.name, survey.read_app_sources, candidate.name)
+            for item in candidate.data:
+                if {item.origin, item.facts.real, item.volume}.intersection(sources):
+                    item.writers = [f"the app {candidate.name}"]
+
+    def _staying_containers(self, candidates: Sequence[Candidate]) -> list[OriginalContainer]:
+        """Return the running containers that are in no group. Those of other groups are tied to no project here."""
+        unread = [item for candidate in candidates if not candidate.project for item in candidate.original.containers]
+        return [container for container in (*self.host.survey.loose, *unread) if container.is_active]
+
+    def _check_containers(self, group: Group, staying: Collection[OriginalContainer]) -> None:
+        for candidate in group:
+            if candidate.project and not candidate.is_resumed:
+                left_behind = self.request.leave_behind
+                dependencies.check_containers(candidate, self.host, staying, left_behind, self.is_in_place)
 
     # -- each project --------------------------------------------------------------------------------------
 
@@ -160,6 +199,7 @@ class Examination:
                 if item.origin not in facts:
                     raise Refused("invalid_answer", f"{self.host.name} has not described {item.origin}", AGAIN)
                 item.facts = facts[item.origin]
+        self._assign_writers(candidate)
         foreign = [mount for container in self._other_users(candidate, {original.name}) for mount in container.mounts]
         data.choose_places(candidate.data, original, project, foreign, self.is_in_place)
 
@@ -182,7 +222,9 @@ class Examination:
         candidate.files.write(self._site_folder, candidate.override)
         candidate.load(self._site_folder)
         if candidate.override:
-            candidate.notes.append(f"{candidate.files.override_path} will have the settings that differ in the cluster")
+            purpose = "will have the settings that differ in the cluster"
+            note = Note(f"{candidate.files.override_path} {purpose}", f"{fetch.OVERRIDE_FILE} {purpose}")
+            candidate.notes.append(note)
 
     # -- groups and their nodes ----------------------------------------------------------------------------
 
@@ -240,9 +282,11 @@ class Examination:
                 with _noting_problems(candidate):
                     self._preview_deployment(candidate)
         if len(group) > 1:
-            group[0].notes.append(f"it changes over together with {', '.join(other.name for other in group[1:])}")
+            topic = f"the group of {group[0].name} changes over together"
+            others = ", ".join(other.name for other in group[1:])
+            group[0].notes.append(Note(f"it changes over together with {others}", topic))
             for candidate in group[1:]:
-                candidate.notes.append(f"it changes over together with {group[0].name}")
+                candidate.notes.append(Note(f"it changes over together with {group[0].name}", topic))
 
     def _preview_deployment(self, candidate: Candidate) -> None:
         session = self.cluster.session
@@ -259,9 +303,11 @@ class Examination:
         domain = session.site.ingress.domain
         likely = names.likely_names(decision.spec.name_plan, domain)
         candidate.names = [f"{name}.{domain or 'local'}" for name in likely]
-        candidate.notes += [*decision.warnings, *decision.notes]
+        candidate.notes += [*decision.warnings, *map(_with_short_form, decision.notes)]
         candidate.notes += [f"without --dry-run this is refused: {refusal}" for refusal in decision.refusals]
-        candidate.notes += [f"service {name} is built again from its Dockerfile" for name in decision.node.builds.specs]
+        for name in decision.node.builds.specs:
+            text = f"service {name} is built again from its Dockerfile"
+            candidate.notes.append(Note(text, "services are built again from their Dockerfiles", [name]))
         candidate.notes += self._notes_on_the_move(candidate)
 
     def _notes_on_the_move(self, candidate: Candidate) -> Iterator[str]:
@@ -272,11 +318,13 @@ class Examination:
         containers = candidate.original.containers
         if ports := sorted({port for container in containers for port in container.ports}):
             address = self.cluster.site.addresses[candidate.node]
-            yield f"its ports move from {host.name} to {address}: {', '.join(ports)}"
+            topic = f"ports move from {host.name} to {address}"
+            yield Note(f"its {topic}: {', '.join(ports)}", topic, ports)
         for container in containers:
             for key, value in container.environment.items():
                 if host.address and host.address in value:
-                    yield f"service {container.service}: {key} still names {host.address}"
+                    text = f"service {container.service}: {key} still names {host.address}"
+                    yield Note(text, f"variables still name {host.address}", [key])
 
     def _add_shared_findings(self, candidates: Sequence[Candidate]) -> None:
         """Add what the dry runs cannot know, because they see only the apps that are deployed."""
@@ -367,6 +415,11 @@ class Examination:
         guesses = guess_libraries(self.cluster, self.host.name, version)
         paths = paths_without_use(version)
         return {path: ownership.LIBRARY if guesses.get(path) else libraries.UNDECIDED for path in paths}
+
+
+def _with_short_form(note: str) -> str:
+    """Compose warns of each variable that a shell has set; the app gets the values that run."""
+    return Note(note, "the files name variables that are not set") if "variable is not set" in note else note
 
 
 def _index_by_data(found: Survey) -> PathIndex[tuple[str, OriginalContainer]]:

@@ -26,6 +26,7 @@ from rpiomega.apps.project.compose import Project
 from rpiomega.errors import BadInput
 from rpiomega.migrate import compose_text, reconstruction
 from rpiomega.migrate.data import IN_FOLDER, DataPath
+from rpiomega.migrate.note import Note
 
 APPS = "apps"  # in the site folder
 OVERRIDE_FILE = "compose.import.yaml"
@@ -301,7 +302,8 @@ def _write_project(mirror: Mirror, original: Original, cause: str) -> tuple[Proj
             service["volumes"] = list(map(reconstruction.shortened, service["volumes"]))
     content = (WRITTEN_HEADER.format(name=original.name) + compose_text.dumps(document)).encode()
     written.put(path, content, 0o600 if literal_values.are_in(content) else 0o644)
-    written.notes.append(f"{cause}, so {written.folder}/{WRITTEN_FILE} is written from what runs")
+    text = f"{cause}, so {written.folder}/{WRITTEN_FILE} is written from what runs"
+    written.notes.append(Note(text, f"{WRITTEN_FILE} is written from what runs"))
     if stopped := sorted({container.service for container in original.containers} - document["services"].keys()):
         written.notes.append(f"these services do not run, and are left out: {', '.join(stopped)}")
     return written, written.load_from_mirror()
@@ -352,7 +354,8 @@ def _bring_env_files(fetched: ProjectFiles, file: str) -> None:
         raise BadInput(f"the path of an env file cannot be replaced in {file}", "write a relative one") from None
     fetched.put(file, text.encode(), source.stat().st_mode)
     for name, place in sorted(places.items()):
-        fetched.notes.append(f"its copy of {posixpath.basename(file)} names {place} in place of {name}")
+        note = f"its copy of {posixpath.basename(file)} names {place} in place of {name}"
+        fetched.notes.append(Note(note, "env files get relative paths", [name]))
 
 
 def _bring_env_file(fetched: ProjectFiles, name: str, base: str) -> str:

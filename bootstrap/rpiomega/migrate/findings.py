@@ -15,10 +15,13 @@ from rpiomega.apps.proxy.container import configs_of
 from rpiomega.migrate import comparison
 from rpiomega.migrate.candidate import Candidate
 from rpiomega.migrate.comparison import Difference
+from rpiomega.migrate.note import Note
 
 REBUILD = "run `docker compose build --pull` and `docker compose up -d`, and check the app; or push its image"
 RECREATE = "run `docker compose up -d --force-recreate` for it, and check that it works"
 MAX_KEYS = 8  # in one message
+_DELETION = "`rpiomega help import delete-the-originals`"
+_UNSAVED = f"NOT COPIED: files outside the mounts, which stay in the old containers ({_DELETION})"
 # Docker drops a limit that the kernel does not support, as that of Raspberry Pi OS does for the memory.
 _LIMIT = re.compile(r"HostConfig\.(Blkio|Cpu|Memory|NanoCpus|OomKillDisable|PidsLimit).*")
 
@@ -33,7 +36,8 @@ def add(candidate: Candidate, project: Project) -> None:
     refused = []
     for difference in comparison.compare(original, project.model):
         if note := note_for(difference):
-            candidate.notes.append(f"service {difference.service}: {note}")
+            topic = "settings that depend on the machine may change"
+            candidate.notes.append(Note(f"service {difference.service}: {note}", topic, [difference.key]))
         elif difference.key == comparison.COUNT:
             cause = f"service {difference.service} has more containers than its files: {', '.join(difference.running)}"
             candidate.problems.append(f"{cause}; remove those that you do not need with `docker rm`")
@@ -93,30 +97,34 @@ def _notes(original: Original, project: Project) -> Iterator[str]:
     """Yield what the app will do otherwise than its original, wherever it runs."""
     active = {container.service for container in original.containers if container.is_active}
     if original.is_active and (idle := sorted(project.services.keys() - active)):
-        yield f"these services do not run now, and will be started: {', '.join(idle)}"
+        topic = "these services do not run now, and will be started"
+        yield Note(f"{topic}: {', '.join(idle)}", topic, idle)
     if not original.is_active and not original.handover:
         yield "it does not run now, so its answers cannot be compared"
     on_bridge = {container.service for container in original.containers if "bridge" in container.networks}
     for name, service in project.services.items():
         if service.get("network_mode") == "bridge" or name in on_bridge:
-            yield f"service {name} leaves Docker's default bridge for the app's own network"
+            change = "Docker's default bridge for the app's own network"
+            yield Note(f"service {name} leaves {change}", f"services leave {change}", [name])
         for target, definition in configs_of(project, name):
             if "file" not in definition:  # Docker does not report its content
-                yield f"NOT COMPARED: {target} of service {name}, which is written again from the files and .env"
+                text = f"NOT COMPARED: {target} of service {name}, which is written again from the files and .env"
+                yield Note(text, "NOT COMPARED: configs and secrets that are written again", [target])
     if any(network["name"] == routes.NETWORK for network in project.model["networks"].values()):
         yield f"it leaves the network {routes.NETWORK}, since the ingress has that name"
     for container in original.containers:
         if container.unsaved:
             examples = ", ".join(container.unsaved)
-            yield f"NOT COPIED: what service {container.service} has written outside its mounts, such as {examples}"
-            yield "  that stays in its old container: see `rpiomega help import delete-the-originals`"
+            text = f"NOT COPIED: what service {container.service} has written outside its mounts, such as {examples}"
+            yield Note(text, _UNSAVED, container.unsaved)
+            yield Note(f"  that stays in its old container: see {_DELETION}", _UNSAVED)
 
 
 def of_another_machine(original: Original, node: str) -> Iterator[str]:
     """Yield a note on the mounts that belong to a machine's system, and are never copied."""
     binds = {mount.path for mount in original.mounts if mount.path and not mount.volume}
     if paths := sorted(path for path in binds if is_system_path(path) and path not in CLOCK_FILES):
-        yield f"it gets {node}'s own {', '.join(paths)}"
+        yield Note(f"it gets {node}'s own {', '.join(paths)}", "they get these system paths of their node", paths)
 
 
 def of_builds(original: Original, project: Project, built: Mapping[str, tuple[str, Image]]) -> Iterator[str]:

@@ -47,7 +47,8 @@ def import_projects(session: Session, request: ImportRequest) -> None:
         examination = Examination(cluster, host, request, Path(scratch))
         groups = examination.find_groups()
         candidates = [candidate for group in groups for candidate in group]
-        session.say(*_describe_others(examination, candidates), *table.lines(host, candidates, cluster.site))
+        session.say(*_describe_others(examination, candidates))
+        session.say(*table.lines(host, candidates, cluster.site, request.details))
         session.say(*examination.proxy_lines)
 
         left = [candidate.name for candidate in candidates if candidate.problems]

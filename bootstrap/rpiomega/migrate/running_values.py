@@ -13,8 +13,10 @@ from rpiomega.migrate.candidate import Candidate
 from rpiomega.migrate.comparison import Difference
 from rpiomega.migrate.compose_text import RESET, replacing
 from rpiomega.migrate.fetch import ProjectFiles
+from rpiomega.migrate.note import Note
 from rpiomega.migrate.reconstruction import Definitions, Section
 
+_TOPIC = "they keep values that their files do not have"
 # {Docker's keys: those of a service that decide them together}, besides `reconstruction.PLAIN_KEYS`.
 _KEYS = {
     r"Config\.Entrypoint": ("entrypoint", "command"),
@@ -63,10 +65,12 @@ def carry_over(candidate: Candidate, files: ProjectFiles, project: Project) -> P
         changes, subjects = _of_service(container, own, project, definitions)
         if changes:
             override.setdefault("services", {})[name] = changes
-            notes.append(f"service {name} runs with other values than the files have, and keeps them: {subjects}")
+            text = f"service {name} runs with other values than the files have, and keeps them: {subjects}"
+            notes.append(Note(text, _TOPIC, changes))
     for section, key, definition in _of_definitions(candidate.original, differences, project):
         override.setdefault(section, {})[key] = replacing(definition)
-        notes.append(f"the {section[:-1]} {key} has other settings than the files have, and keeps them")
+        text = f"the {section[:-1]} {key} has other settings than the files have, and keeps them"
+        notes.append(Note(text, _TOPIC, [f"{section}.{key}"]))
     if not override:
         return project
     for section, added in definitions.added.items():

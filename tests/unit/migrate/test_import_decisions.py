@@ -492,6 +492,8 @@ def work_for(count, tmp_path, monkeypatch, network):
     def answer(_node, function, *arguments):
         if function is survey.describe:
             return {path: PathFacts(path, "directory", free=10**12) for path in arguments[0]}
+        if function is survey.find_writers:
+            return dict.fromkeys((f"{path}.old" for path in arguments[0]), "Samba")
         return {"read": Survey([]), "for_departure": SimpleNamespace(trees=[]), "read_all": []}[function.__name__]
 
     def preview(_, candidate):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import contextlib
 import hashlib
 import os
 import stat
@@ -10,7 +11,7 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
 from typing import Annotated, Any, Optional
 
-from omega.apps.data import storage
+from omega.apps.data import file_servers, storage
 from omega.apps.images.images import tcp_ports
 from omega.apps.migrate import directory, originals, settings, standalone
 from omega.apps.migrate.originals import Handover
@@ -18,7 +19,7 @@ from omega.apps.migrate.settings import Settings
 from omega.apps.model import image_names
 from omega.apps.model.naming import APP_LABEL, PROJECT_LABEL
 from omega.apps.model.trees import Tree
-from omega.apps.run import docker_api
+from omega.apps.run import docker_api, runtime
 from omega.apps.run.docker_api import engine
 from omega.system import files, mounts, service_data
 from omega.system.layout import KEPT_ON_DISK
@@ -490,6 +491,52 @@ def _summary(path: str) -> str:
     if not stat.S_ISREG(status.st_mode):
         return str(stat.S_IFMT(status.st_mode))
     return f"{status.st_size} {int(status.st_mtime)}" if status.st_size > MAX_HASHED else files.sha256(path)
+
+
+def find_writers(paths: list[str]) -> dict[AbsolutePath, str]:
+    """Return {path without links: its writer} for the shared folders, and for open files at or below some paths."""
+    mounted = {os.path.realpath(path) for path in paths}
+    examples = {}
+    for program, file in _open_for_writing():
+        for path in mounted:
+            if within(file, path):
+                examples[program, path] = file
+    found = {file: f"the process {program}" for (program, _), file in examples.items()}
+    shares = {os.path.realpath(path): server for path, server in file_servers.shares().items()}
+    for path, aliases in mounts.all_paths(shares).items():
+        found.update(dict.fromkeys(aliases, shares[path]))
+    return found
+
+
+def _open_for_writing() -> Iterator[tuple[str, str]]:
+    """Yield (program, path) for the processes outside containers. Their arguments may have secrets."""
+    for process in (f"/proc/{name}" for name in os.listdir("/proc") if name.isdigit()):
+        try:
+            if _is_in_a_container(process):
+                continue
+            with open(f"{process}/comm", encoding="utf-8", errors="replace") as file:
+                program = file.read().strip()
+            descriptors = os.listdir(f"{process}/fd")
+        except OSError:  # it has ended
+            continue
+        for link in (f"{process}/fd/{number}" for number in descriptors):
+            with contextlib.suppress(OSError):  # it was closed
+                path = os.readlink(link)
+                # The link's mode is that with which the file was opened: proc_pid_fd(5).
+                if os.lstat(link).st_mode & stat.S_IWUSR and not path.endswith(" (deleted)"):
+                    yield program, path
+
+
+def _is_in_a_container(process: str) -> bool:
+    """A service with PrivateTmp has other mounts, and one in a chroot another root. A container has both."""
+    has_other_mounts = os.readlink(f"{process}/ns/mnt") != os.readlink("/proc/self/ns/mnt")
+    return has_other_mounts and not os.path.samefile(f"{process}/root", "/")
+
+
+def read_app_sources(name: str) -> list[str]:
+    """Return the paths and external volumes that an app of this node mounts."""
+    version = runtime.App(name).installed()
+    return [*version.paths(), *version.external("volumes")] if version else []
 
 
 def with_content(paths: list[str]) -> list[str]:
