@@ -29,10 +29,10 @@ def auth(password):
 
 
 class Registry(http.server.ThreadingHTTPServer):
-    """Serves plain HTTP on a free port of `address`. All images have the files of `tiny_image`."""
+    """Serves plain HTTP on `address`, by default on a free port. All images have the files of `tiny_image`."""
 
-    def __init__(self, address, architecture):
-        super().__init__((address, 0), _Handler)
+    def __init__(self, address, architecture, port=0, handler=None):
+        super().__init__((address, port), handler or _Handler)
         self.host = f"{address}:{self.server_port}"
         self.contents = {}  # by digest
         self.tags = {}  # {repository: the digest of its only tag}

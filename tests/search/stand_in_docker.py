@@ -191,7 +191,7 @@ class Engine:
 
     def _inspect(self, kind, name):
         if kind == "distribution":
-            return {"Descriptor": {"digest": self._swarm.tags[name]}}
+            return {"Descriptor": {"digest": name.partition("@")[2] or self._swarm.tags[name]}}
         if kind == "images" and name.startswith("sha256:"):
             return {"Id": name, "Config": {}, "Descriptor": {"digest": name}}
         if kind == "images":  # every digest counts as pulled

@@ -71,7 +71,6 @@ FUNCTIONS = (
     "omega.apps.migrate.survey.read_app",
     "omega.apps.migrate.survey.read_app_sources",
     "omega.apps.migrate.survey.read_files",
-    "omega.apps.migrate.survey.read_image",
     "omega.apps.migrate.survey.with_content",
     "omega.apps.records.history.append",
     "omega.apps.records.history.read",

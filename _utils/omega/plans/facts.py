@@ -84,9 +84,9 @@ def find_missing_images(
     cluster: Cluster, node: str, names: Collection[str], logins: dict[str, Any], optional: Collection[str]
 ) -> set[str]:
     """
-    Return the images that a node lacks, and that no registry offers. This costs none of Docker Hub's pulls.
+    Return those of some images with digests that no registry offers to a node. This costs none of Docker Hub's pulls.
 
-    :param optional: images that can be built instead, and so count as missing whatever their problem is
+    :param optional: images that count as missing whatever their problem is
     :raises Refused: a registry does not say whether it has an image, for example because of its rate limit
     """
     problems = cluster.query(node, images.find_unavailable, sorted(names), logins)

@@ -14,7 +14,7 @@ from datetime import datetime
 from typing import Generic, TypeVar
 
 from omega.apps.data.model import DataPlan
-from omega.apps.images import images, registry_errors
+from omega.apps.images import images, imported, registry_errors
 from omega.apps.images.images import ImageFacts
 from omega.apps.records import history
 from omega.apps.records.record_store import AppRecord, DeploymentRecord, StackRecord
@@ -197,8 +197,11 @@ def plan_update(facts: UpdateFacts[DeploymentRecord], options: UpdateOptions) ->
         plan.follow_up.append(ReportUnavailable(list(facts.unavailable)))
     if facts.has_new_logins and isinstance(old, AppRecord):
         plan.operations.append(StoreLogins(old))
+    copied = [service for service, entry in old.services.items() if imported.is_imported(entry["image"])]
+    for service in copied:
+        plan.notes.append(f"{name}: skipping {service}, whose image was copied (`rpiomega help import images`)")
     if not facts.newer:
-        is_held_back = facts.unavailable or facts.has_rejected
+        is_held_back = facts.unavailable or facts.has_rejected or copied
         plan.notes.append(f"{name}: no other image to install" if is_held_back else f"{name}: up to date")
         return plan
     plan.notes += [f"{name}: {change}" for change in facts.changes]

@@ -38,6 +38,7 @@ class SshCluster(Cluster):
         transport = SshTransport(session, hosts)
         super().__init__(site_facts(session.site), transport, TerminalUser(session), session.dry_run)
         self.session = session
+        self.relay = transport.copy
 
     @cached_property
     def swarm(self) -> SwarmOverview:
@@ -123,10 +124,10 @@ class SshTransport(Transport):
             manager = Node(connection.remote, on_event, connection.wait)
             return manager.call(call.function, call.arguments, read_only=call.read_only)
 
-    def copy(self, source: str, target: str, copy_pass: CopyPass) -> int:
+    def copy(self, source: str, target: str, copy_pass: CopyPass, roles: tuple[str, str] = (SEND, RECEIVE)) -> int:
         with (
-            contextlib.closing(Peer(self._connect(source).remote, source, SEND, copy_pass)) as sender,
-            contextlib.closing(Peer(self._connect(target).remote, target, RECEIVE, copy_pass)) as receiver,
+            contextlib.closing(Peer(self._connect(source).remote, source, roles[0], copy_pass)) as sender,
+            contextlib.closing(Peer(self._connect(target).remote, target, roles[1], copy_pass)) as receiver,
             self._session.waiting(f"copying from {source} to {target}", sender.amounts),
         ):
             relay(sender, receiver)

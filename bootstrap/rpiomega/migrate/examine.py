@@ -10,10 +10,9 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from omega.apps.data import libraries
-from omega.apps.images import images
 from omega.apps.migrate import originals, survey
 from omega.apps.migrate.survey import Original, OriginalContainer, Survey
-from omega.apps.model import groups, image_names, ownership, permissions
+from omega.apps.model import groups, ownership, permissions
 from omega.apps.model.mounts import normalized
 from omega.apps.model.path_index import PathIndex
 from omega.apps.model.permissions import Footprint
@@ -21,7 +20,6 @@ from omega.apps.model.version import AppVersion
 from omega.apps.records.record_store import AppRecord
 from omega.apps.run import control
 from omega.plans.deploy import guess_libraries, paths_without_use
-from omega.plans.facts import find_missing_images, manager_logins
 from omega.plans.importing import AGAIN
 from omega.system.errors import Failure
 from omega.system.service_data import is_system_path, within
@@ -36,7 +34,7 @@ from rpiomega.apps.project import compose, names
 from rpiomega.apps.project.app import convert
 from rpiomega.apps.project.compose import Project
 from rpiomega.errors import BadInput, Refused
-from rpiomega.migrate import data, dependencies, fetch, findings, override, running_values
+from rpiomega.migrate import data, dependencies, fetch, findings, override, running_images, running_values
 from rpiomega.migrate.candidate import Candidate, OldHost
 from rpiomega.migrate.destination import Destination
 from rpiomega.migrate.note import Note
@@ -305,9 +303,7 @@ class Examination:
         candidate.names = [f"{name}.{domain or 'local'}" for name in likely]
         candidate.notes += [*decision.warnings, *map(_with_short_form, decision.notes)]
         candidate.notes += [f"without --dry-run this is refused: {refusal}" for refusal in decision.refusals]
-        for name in decision.node.builds.specs:
-            text = f"service {name} is built again from its Dockerfile"
-            candidate.notes.append(Note(text, "services are built again from their Dockerfiles", [name]))
+        candidate.notes += running_images.notes(decision.spec)
         candidate.notes += self._notes_on_the_move(candidate)
 
     def _notes_on_the_move(self, candidate: Candidate) -> Iterator[str]:
@@ -341,25 +337,11 @@ class Examination:
     # -- the deployment ------------------------------------------------------------------------------------
 
     def build(self, cluster: SshCluster, candidate: Candidate, lock: DeploymentLock) -> run.Built:
-        """Pull or build the images of a candidate's `project`. `cluster` has read nothing before the `lock`."""
+        """Pull, copy or build the images of a candidate's `project`. `cluster` has read nothing before the `lock`."""
         cluster.say(f"getting the images of {candidate.name} on {candidate.node}")
         decision = self._decide(cluster, candidate)
         compose.refuse(decision.spec.project, decision.refusals)
-        built = run.build(cluster, decision, lock)
-        if not candidate.is_resumed:
-            self._require_same_builds(candidate, built)
-        return built
-
-    def _require_same_builds(self, candidate: Candidate, result: run.Built) -> None:
-        """A base image may have moved on to a version that converts the data. Raise Refused."""
-        assert candidate.project and isinstance(result.record, AppRecord)
-        version = result.record.version
-        built = {}
-        for name, builder in result.builder.builds.users.items():
-            image = version.located(version.services[name]["image"])
-            built[name] = (builder, self.cluster.query(candidate.node, survey.read_image, image))
-        if built and (problems := list(findings.of_builds(candidate.original, candidate.project, built))):
-            raise Refused("other_image", "; ".join(problems), f"on {self.host.name}, {findings.REBUILD}")
+        return run.build(cluster, decision, lock)
 
     def require_same_containers(self, group: Group) -> None:
         """An updater may have replaced a container since the table was printed. Raise Refused."""
@@ -372,17 +354,17 @@ class Examination:
     def _decide(self, cluster: SshCluster, candidate: Candidate) -> Decision:
         """Return the decision of `deploy`. The import's one question stands for its confirmations."""
         assert candidate.project
-        pins = self._choose_images(candidate, candidate.project)
-        project = _pinned(candidate.project, pins)
-        outlines = self.cluster.query(self.host.name, images.outline, list(pins.values()))
+        images = running_images.choose(self.cluster, self.host, candidate, self.request.with_registry_auth)
+        project = images.applied_to(candidate.project)
         request = DeployRequest(
             kind=APP,
             node=candidate.node,
-            build=True,
             with_registry_auth=self.request.with_registry_auth,
             timeout=self.request.timeout,
             allow=(permissions.ALL,),
-            original=ImportedFrom(pins, self._guess_uses(project), self.host.is_node, outlines),
+            original=ImportedFrom(
+                images.pins, self._guess_uses(project), self.host.is_node, images.outlines, images.copies
+            ),
         )
         facts = gather_cluster(cluster, candidate.name)
         request = listing.with_answers(cluster.session, project, request, facts.previous)
@@ -393,21 +375,6 @@ class Examination:
             cause = f"{candidate.node} has a volume {min(adopted)} with other data"
             raise Refused("other_data", cause, "remove it first")
         return decision
-
-    def _choose_images(self, candidate: Candidate, project: Project) -> dict[str, str]:
-        """Return the pins of the images that run, except those that have to be built instead. Raise Refused."""
-        pins = _pins_of(candidate, project)
-        keys = set(map(image_names.login_key, pins)) if self.request.with_registry_auth else set()
-        logins = manager_logins(self.cluster, keys)
-        built = {service.get("image") for service in project.services.values() if "build" in service}
-        optional = [pin for image, pin in pins.items() if image in built]
-        absent = find_missing_images(self.cluster, candidate.node, pins.values(), logins, optional)
-        # Without a digest, a registry's image of that name would be another one.
-        missing = {image for image, pin in pins.items() if pin in absent or not ("@" in pin or self.is_in_place)}
-        for image in sorted(missing - built):
-            hint = "push it to a registry, and pull it from there; for a private one, see `rpiomega help import images`"
-            raise Refused("no_image", f"{candidate.node} cannot pull the {image} that runs on {self.host.name}", hint)
-        return {image: pin for image, pin in pins.items() if image not in missing}
 
     def _guess_uses(self, project: Project) -> dict[str, str]:
         """Return `AppVersion.uses` for the host paths, from their content on the old host."""
@@ -465,40 +432,11 @@ def _ids(original: Original) -> set[str]:
     return {container.id for container in original.containers}
 
 
-def _pins_of(candidate: Candidate, project: Project) -> dict[str, str]:
-    """Return {image of the files: a name for the one that runs}. Raise Refused if no name means that image."""
-    pins: dict[str, str] = {}
-    for container in candidate.original.containers:
-        if container.service not in project.services:
-            continue
-        image = project.services[container.service].get("image", "")
-        pin = f"{image}@{container.digest}" if image and container.digest and "@" not in image else image
-        is_nameless = container.image.startswith("sha256:") and container.image != image
-        is_lost = (container.is_image_replaced or is_nameless) and not (image and container.digest)
-        is_ambiguous = image and pins.setdefault(image, pin) != pin
-        if (is_lost or is_ambiguous) and not candidate.is_resumed:
-            cause = f"service {container.service}: its Image is no longer the one that {image or container.image} means"
-            raise Refused("other_image", cause, findings.RECREATE)
-    return pins
-
-
 def _joins_a_container(version: AppVersion) -> bool:
     services = version.services.values()
     references = [service.get("network_mode", "") for service in services]
     references += [entry for service in services for entry in service.get("volumes_from", [])]
     return any(reference.startswith("container:") for reference in references)
-
-
-def _pinned(project: Project, pins: Collection[str]) -> Project:
-    """Return a project without the keys that would replace these images: `build`, and `pull_policy: always`."""
-    services = {}
-    for name, service in project.services.items():
-        services[name] = dict(service)
-        if service.get("image") in pins:
-            services[name].pop("build", None)
-            if "build" in service or service.get("pull_policy") != "never":
-                services[name].pop("pull_policy", None)
-    return replace(project, model={**project.model, "services": services})
 
 
 @contextlib.contextmanager

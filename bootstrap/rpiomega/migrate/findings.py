@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
-from pathlib import Path
-from typing import Any
+from collections.abc import Iterator, Sequence
 
-from omega.apps.migrate.survey import UNHEALTHY, Image, Original
+from omega.apps.migrate.survey import UNHEALTHY, Original
 from omega.system import routes
 from omega.system.service_data import is_system_path
 from rpiomega.apps.project.compose import CLOCK_FILES, Project
@@ -17,7 +15,6 @@ from rpiomega.migrate.candidate import Candidate
 from rpiomega.migrate.comparison import Difference
 from rpiomega.migrate.note import Note
 
-REBUILD = "run `docker compose build --pull` and `docker compose up -d`, and check the app; or push its image"
 RECREATE = "run `docker compose up -d --force-recreate` for it, and check that it works"
 MAX_KEYS = 8  # in one message
 _DELETION = "`rpiomega help import delete-the-originals`"
@@ -125,44 +122,3 @@ def of_another_machine(original: Original, node: str) -> Iterator[str]:
     binds = {mount.path for mount in original.mounts if mount.path and not mount.volume}
     if paths := sorted(path for path in binds if is_system_path(path) and path not in CLOCK_FILES):
         yield Note(f"it gets {node}'s own {', '.join(paths)}", "they get these system paths of their node", paths)
-
-
-def of_builds(original: Original, project: Project, built: Mapping[str, tuple[str, Image]]) -> Iterator[str]:
-    """
-    Yield why images that were built again are not those that run. Each build gives its own layers other digests.
-
-    :param built: {service: (the service whose `build` it is, the new image)}
-    """
-    images = {name: image for name, (_, image) in built.items()}
-    before = comparison.compare(original, project.model)
-    differences = [item for item in comparison.compare(original, project.model, images) if item not in before]
-    for container in original.containers:
-        if container.service not in built:
-            continue
-        builder, image = built[container.service]
-        own = own_layers(project.services[builder]["build"])
-        base = image.layers[: max(len(image.layers) - own, 0)]
-        if image.architecture == container.runs.architecture and container.runs.layers[: len(base)] != base:
-            differences.append(
-                Difference(container.service, "the layers of its base image", container.runs.layers, base)
-            )
-    for service, keys in _keys_by_service(differences).items():
-        yield f"service {service}: the new build differs from the image that runs in {keys}"
-
-
-def own_layers(build: Mapping[str, Any]) -> int:
-    """Return how many layers a `build` adds to its base image at most; 0 if its Dockerfile is not on this machine."""
-    dockerfile = Path(build["context"], build.get("dockerfile", "Dockerfile"))
-    text = build.get("dockerfile_inline", "")
-    if not text and dockerfile.is_file():
-        text = dockerfile.read_text(encoding="utf-8-sig", errors="replace")
-    stages = {"": 0}
-    stage = ""
-    for line in re.sub(r"\\[ \t]*\n", " ", text).lower().splitlines():
-        instruction, *words = [word for word in line.split() if not word.startswith("--")] or [""]
-        if instruction == "from" and words:
-            stage = words[2] if len(words) > 2 else ""
-            stages[stage] = stages.get(words[0], 0)
-        elif instruction in ("add", "copy", "run", "workdir"):
-            stages[stage] += 1
-    return stages.get(build.get("target", stage).lower(), 0)

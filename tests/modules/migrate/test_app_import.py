@@ -313,14 +313,8 @@ def test_a_project_whose_app_would_differ_keeps_running(site):
     old.run("mkdir /srv/rules; echo allow > /srv/rules/a")
     site.master.run("mkdir /srv/rules; echo deny! > /srv/rules/a")
     other.up()
-    retagged = Original(site, site.master, "retagged", 0)
-    retagged.service["image"] = "mine"
-    site.master.run(f"docker create --name base {other.service['image']} a; docker commit base mine")
-    retagged.up()
-    site.master.run("docker commit --change 'ENV RELEASE=2' base mine")
 
-    keys = {twice: "twice-web-2", other: "/srv/rules"}
-    for original, key in (*keys.items(), (retagged, "Image")):
+    for original, key in {twice: "twice-web-2", other: "/srv/rules"}.items():
         output = original.bring_in(code=1).output
         assert key in output.partition("cannot be imported")[2]
         assert any(container["State"]["Running"] for container in original.containers())

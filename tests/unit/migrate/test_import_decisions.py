@@ -12,11 +12,10 @@ import yaml
 
 from omega.agent import rpc
 from omega.apps.migrate import originals, settings, survey
-from omega.apps.migrate.survey import HostFile, Image, Mount, Original, OriginalContainer, PathFacts, Survey
+from omega.apps.migrate.survey import HostFile, Mount, Original, OriginalContainer, PathFacts, Survey
 from omega.apps.model import exposure
 from omega.apps.records.record_store import AppRecord
 from omega.plans.importing import Transfer
-from omega.system.errors import Refused
 from rpiomega.apps.project import sources as site_sources
 from rpiomega.apps.project.app import convert
 from rpiomega.apps.project.compose import Project
@@ -25,7 +24,7 @@ from rpiomega.migrate import comparison, compose_text, data, fetch, findings, ov
 from rpiomega.migrate.candidate import Candidate, OldHost
 from rpiomega.migrate.data import COPIED, EXTERNAL, FOUND, HOST_PATH, IN_FOLDER, STAYS, DataPath
 from rpiomega.migrate.destination import Destination, without_nested
-from rpiomega.migrate.examine import Examination, ImportRequest, _pins_of
+from rpiomega.migrate.examine import Examination, ImportRequest
 from rpiomega.migrate.proxy import ProxyImport
 
 FOLDER = "/home/pi/shop"
@@ -334,39 +333,6 @@ def test_a_second_container_of_a_service_is_refused():
     containers = [container(mounts=[volume]), container("shop-web-2", mounts=[replace(volume, volume="b")])]
     assert "shop-web-2" in "".join(judged([containers[0], replace(containers[1], state="created")]).problems)
     assert "Mounts./data" in "".join(judged(containers, scale=2).problems)
-
-
-def test_an_image_that_no_name_means_any_more_is_refused():
-    def pins(*containers):
-        return _pins_of(Candidate(Original("shop", FOLDER, [], [], containers)), project_of(web={}, job={}))
-
-    pulled = container(digest="sha256:1", is_image_replaced=True)
-    assert pins(pulled) == {"web": "web@sha256:1"}
-    assert pins(container()) == {"web": "web"}
-    for containers in ([container(is_image_replaced=True)], [pulled, container(service="job", digest="sha256:2")]):
-        with pytest.raises(Refused, match="Image"):
-            pins(*containers)
-
-
-@pytest.mark.parametrize(
-    ("changes", "key"),
-    [
-        ({}, ""),
-        ({"architecture": "arm64", "layers": ["a", "b", "c", "d"]}, ""),
-        ({"layers": ["debian", "postgres 17", "c", "d"]}, "base image"),
-        ({"settings": {"Config.Env.PG_MAJOR": ["17"]}}, "Config.Env.PG_MAJOR"),
-    ],
-)
-def test_a_new_build_needs_the_base_image_of_the_one_that_runs(changes, key):
-    dockerfile = "FROM go AS a\nRUN a\nRUN b\nFROM postgres as b\nRUN a \\\n run\nFROM b\nENV A=1\ncopy --from=a / /"
-    project = project_of(web={"build": {"context": "/", "dockerfile_inline": dockerfile}})
-    runs = Image("1", "amd64", ["debian", "postgres 16", "a", "b"], {"Config.Env.PG_MAJOR": ["16"]})
-    original = Original("shop", FOLDER, [], [], [container(config={"Env": ["PG_MAJOR=16"]}, runs=runs)])
-    assert comparison.compare(original, project.model) == []
-    built = replace(runs, **{"id": "2", "layers": ["debian", "postgres 16", "c", "d"], **changes})
-    problems = "".join(findings.of_builds(original, project, {"web": ("web", built)}))
-    assert key in problems
-    assert bool(problems) == bool(key)
 
 
 @pytest.mark.parametrize("path", ["/home/../../x", "relative", "/a/./b", "/a/.."])

@@ -9,8 +9,7 @@ from dataclasses import dataclass, field
 from typing import Annotated, Any, Optional
 
 from omega.apps.images import image_space, image_versions, registry, remote_image, tags, unused
-from omega.apps.images.registry_errors import NO_PLATFORM, NOT_FOUND, RegistryProblem
-from omega.apps.model import image_names
+from omega.apps.images.registry_errors import NO_PLATFORM, RegistryProblem
 from omega.apps.model.version import AppVersion
 from omega.apps.run import docker_api
 from omega.apps.run.runtime import App
@@ -58,11 +57,16 @@ class ImageFacts:
 
 @dataclass(frozen=True)
 class ImageOutline:
-    """What another machine that has an image says of it, which saves a pull. See `RemoteImage` for the lists."""
+    """
+    What another machine that has an image says of it, which saves a pull. See `RemoteImage` for the lists.
+
+    :param size: its bytes on that machine
+    """
 
     facts: ImageFacts
     layers: list[str]
     sizes: list[int]
+    size: int = 0
 
 
 Outlines = Optional[dict[str, ImageOutline]]  # by image
@@ -88,14 +92,9 @@ def _resolve(image: str, logins: dict[str, Any]) -> Resolution:
 
 
 def find_unavailable(images: list[str], logins: dict[str, Any]) -> dict[str, RegistryProblem]:
-    """Return why this node neither has nor can pull some of these images. Only a digest is looked up."""
+    """Return why this node cannot pull some of these images, even if it has them. Each name has a digest."""
     problems = {}
     for image in images:
-        if docker_api.image(image):
-            continue
-        if not image_names.digest(image):
-            problems[image] = RegistryProblem(NOT_FOUND, "it has no digest")
-            continue
         try:
             registry.require_offered(image, logins)
         except registry.RegistryError as error:
@@ -112,7 +111,7 @@ def outline(images: list[str]) -> dict[str, ImageOutline]:
             history = docker_api.engine("GET", f"/images/{image['Id']}/history") or []
             steps = [step["Size"] for step in reversed(history)]
             sizes = image_space.estimate_downloads(len(layers), steps, image["Size"])
-            found[name] = ImageOutline(_facts(name, image["Config"]), layers, sizes)
+            found[name] = ImageOutline(_facts(name, image["Config"]), layers, sizes, image["Size"])
     return found
 
 

@@ -31,10 +31,15 @@ def main(job: dict[str, Any]) -> int:
 
 
 def _run(role: str, copy: rsync.CopyPass, source: int, sink: int) -> None:
-    if role != SEND_IMAGE:
+    if role in (rsync.SEND, rsync.RECEIVE):
         rsync.run(role, copy, source, sink)
         return
-    from omega.apps.images import flatten  # imports are slow on a board
+    from omega.apps.images import flatten, imported  # imports are slow on a board
 
-    with flatten.build_context(copy.path) as context:
-        rsync.run(rsync.SEND, replace(copy, path=context), source, sink)
+    if role == imported.SEND:
+        imported.send(copy.path, sink)
+    elif role == imported.RECEIVE:
+        imported.receive(copy.staging, copy.size, source)
+    else:
+        with flatten.build_context(copy.path) as context:
+            rsync.run(rsync.SEND, replace(copy, path=context), source, sink)

@@ -77,7 +77,6 @@ class OriginalContainer:
     :param image: as the Compose file has named it
     :param digest: of that image in its registry; "" if it has none
     :param runs: the image from which it was created
-    :param is_image_replaced: its host has another image of that name now, or none
     :param networks: {name: its definition, as `settings.of_network`}
     :param ports: the published ones, such as 8080/tcp
     :param exposed: the TCP ports that its image or its service names
@@ -94,7 +93,6 @@ class OriginalContainer:
     digest: Annotated[str, Matches("(sha256:[0-9a-f]{64})?")] = ""
     id: str = ""
     runs: Image = field(default_factory=Image)
-    is_image_replaced: bool = False
     settings: Settings = field(default_factory=dict, repr=False)
     mounts: list[Mount] = field(default_factory=list)
     networks: dict[str, list[str]] = field(default_factory=dict)
@@ -370,7 +368,6 @@ def _container(details: dict[str, Any], inventory: _Inventory) -> OriginalContai
         digest=_digest(config["Image"], image),
         id=details["Id"],
         runs=_image(image),
-        is_image_replaced=read_image(config["Image"]).id != details["Image"],
         settings=settings.of_container(details, inventory.names),
         mounts=[_mount(mount, inventory) for mount in details["Mounts"] if mount["Type"] in ("bind", "volume")],
         networks={
@@ -404,11 +401,6 @@ def _unsaved_paths(details: dict[str, Any]) -> list[str]:
     if size > MAX_SCRATCH_SIZE:
         examples += sorted(scratch)
     return examples[:MAX_UNSAVED]
-
-
-def read_image(name: str) -> Image:
-    """Return an image of this host; an empty one if it has none of that name."""
-    return _image(docker_api.image(name) or {})
 
 
 def _image(details: dict[str, Any]) -> Image:

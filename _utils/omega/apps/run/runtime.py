@@ -25,8 +25,8 @@ from urllib.parse import quote
 from omega.apps.address import claims
 from omega.apps.data import backup_guard
 from omega.apps.images import durable_pull, registry, tags
+from omega.apps.model import image_names, naming
 from omega.apps.model import mounts as app_mounts
-from omega.apps.model import naming
 from omega.apps.model.naming import APP_LABEL, DEFINITION_LABEL, SERVICE_LABEL
 from omega.apps.model.state import (
     DOWN,
@@ -423,7 +423,7 @@ class App:
         if found and not durable_pull.is_pending(reference):
             return str(found["Id"])
         name = reference.partition("@")[0]
-        if service.get("pull_policy") == "never":
+        if service.get("pull_policy") == "never" and not image_names.is_built(reference):
             hint = "`docker load` it there, or remove `pull_policy: never`"
             raise AppError("pull", f"image {name} is not on {socket.gethostname()}", hint)
 

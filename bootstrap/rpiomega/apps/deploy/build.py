@@ -1,4 +1,4 @@
-"""Build the images of a compose file on a manager, and push them to the registry on the master."""
+"""Build the images of a compose file on a manager, or copy them there, and push them to the registry on the master."""
 
 from __future__ import annotations
 
@@ -10,11 +10,16 @@ import tempfile
 import threading
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass
 from typing import IO, Any
 
+from omega.apps.images import imported
 from omega.apps.images.built_registry import CollectImages, EnableRegistry
-from omega.apps.model import built_images
+from omega.apps.images.images import ImageOutline
+from omega.apps.migrate.rsync import CopyPass
+from omega.apps.model import built_images, image_names
 from omega.system import process
+from rpiomega.apps.cluster import SshCluster
 from rpiomega.apps.project import context
 from rpiomega.apps.project.compose import Project
 from rpiomega.errors import BadInput, NodeError, Refused
@@ -28,7 +33,7 @@ from rpiomega.remote.ssh import SshError, classify, shell
 STATES = ["firewall", "registry"]
 NOT_BUILT = "not-built-yet"
 LOCK = "/run/rpiomega-build.lock"
-_PUSHED = re.compile(r"^([0-9a-f]{12}): digest: (sha256:[0-9a-f]{64}) ", re.MULTILINE)
+_PUSHED = re.compile(r"^([\w-]*[0-9a-f]{12}): digest: (sha256:[0-9a-f]{64}) ", re.MULTILINE)
 # Build arguments that can be passed in the Docker CLI's environment, without changing its behaviour or the shell's.
 _EXPORTABLE = re.compile(r"(?!(?:PATH|HOME|IFS|TMPDIR)$|DOCKER_|BUILDX_|BUILDKIT_|LD_)[A-Za-z_][A-Za-z0-9_]*")
 
@@ -38,26 +43,53 @@ def always_pulls(service: dict[str, Any]) -> bool:
     return str(service.get("pull_policy")).startswith(("always", "daily", "weekly", "every_"))
 
 
+@dataclass(frozen=True)
+class ImageCopy:
+    """An image that an import takes from its `host`, by its `id` there. `cluster` reaches that host."""
+
+    cluster: SshCluster
+    host: str
+    id: str
+    outline: ImageOutline
+
+    def load_on(self, node: str, tag: str) -> None:
+        """Give a node the image, under this tag. Raise NodeError."""
+        copy_pass = CopyPass(self.id, tag, size=self.outline.size)
+        self.cluster.relay(self.host, node, copy_pass, (imported.SEND, imported.RECEIVE))
+
+
 class Builds:
     """Which services of a project are built, and how.
 
     :param pull: pull newer base images
-    :param forced: the services to build even if a registry has their `image`
+    :param forced: the services to build even if a registry has their `image`, or an import has copied it
+    :param copied: the services whose image an import has copied, or is about to
+    :param unavailable: the images that no registry has
     :ivar optional: {service: its image} of those that, as in Compose, are built only if that image is unavailable
     :ivar problems: of the invalid `build` sections
     """
 
-    def __init__(self, project: Project, pull: bool = False, forced: Collection[str] = ()) -> None:
+    def __init__(
+        self,
+        project: Project,
+        pull: bool = False,
+        forced: Collection[str] = (),
+        copied: Collection[str] = (),
+        unavailable: Collection[str] = (),
+    ) -> None:
         self.project = project
         self.specs: dict[str, context.BuildSpec] = {}
         self.problems: list[str] = []
         self._pull = pull
         self._forced = forced
+        self._copied = copied
+        self._unavailable = unavailable
         self.optional: dict[str, str] = {}
         for name, service in project.services.items():
-            if "build" not in service:
+            is_kept = name in copied and name not in forced and not pull
+            if "build" not in service or is_kept:
                 continue
-            if name not in forced and "image" in service and service.get("pull_policy") not in ("build", "never"):
+            if name not in forced and self._may_be_pulled(service):
                 self.optional[name] = service["image"]
                 continue
             try:
@@ -65,16 +97,31 @@ class Builds:
             except BadInput as error:
                 self.problems.append(str(error))
 
+    def _may_be_pulled(self, service: dict[str, Any]) -> bool:
+        if "image" not in service or service.get("pull_policy") in ("build", "never"):
+            return False
+        return service["image"] not in self._unavailable
+
     def without(self, unavailable: Collection[str]) -> Builds:
         """Return the builds that are needed if no registry has these images."""
-        needed = [name for name, image in self.optional.items() if image in unavailable]
-        return Builds(self.project, self._pull, [*self._forced, *needed])
+        return Builds(self.project, self._pull, self._forced, self._copied, unavailable)
+
+    @property
+    def imported(self) -> list[str]:
+        """The services that run the image of their import. Only a build replaces it, or a tag that `pull` finds."""
+        built = self.users
+        return [name for name in self._copied if name not in built and not self._is_pulled_again(name)]
+
+    def _is_pulled_again(self, name: str) -> bool:
+        service = self.project.services[name]
+        return self._pull and self._may_be_pulled(service) and "@" not in service["image"]
 
     @property
     def unbuilt_images(self) -> dict[str, str]:
-        """{service: its image} of the services that are not among the `users`."""
-        built = self.users
-        return {name: service["image"] for name, service in self.project.services.items() if name not in built}
+        """{service: its image} of the services that are neither among the `users` nor `imported`."""
+        own = {*self.users, *self.imported}
+        services = self.project.services
+        return {name: service["image"] for name, service in services.items() if name not in own}
 
     @property
     def users(self) -> dict[str, str]:
@@ -89,50 +136,72 @@ class Builder:
     """The manager that builds the images of one deployment. Creating it raises as `choose_builder`.
 
     :param target: the node that will run them; by default, any node of the most common architecture
+    :param deployed: the services of the version that the deployment replaces
+    :param copies: of an import, by service
     :ivar architecture: of the images
     """
 
-    def __init__(self, session: Session, builds: Builds, target: str = "") -> None:
+    def __init__(
+        self,
+        session: Session,
+        builds: Builds,
+        target: str = "",
+        deployed: Mapping[str, dict[str, Any]] | None = None,
+        copies: Mapping[str, ImageCopy] | None = None,
+    ) -> None:
         self.session = session
         self.builds = builds
         self.architecture = ""
         self._target = target
+        self._deployed = deployed or {}
+        self._copies = copies or {}
         self._tags: dict[str, str] = {}
         if builds.specs:
             self._name, self._node, self.architecture = choose_builder(session, target)
+        elif self._copies:  # any architecture will do
+            self._name, self._node = connect_manager(session)
 
     def describe(self) -> list[str]:
         """Return the lines of a dry run."""
         return [f"would build {name} on {self._name}" for name in self.builds.specs]
 
-    def assume(self, deployed: Mapping[str, dict[str, Any]]) -> dict[str, str]:
-        """Return the result of `run` for a dry run: the images of the `deployed` services, or the tag NOT_BUILT."""
+    def assume(self) -> dict[str, str]:
+        """Return the result of `run` for a dry run: the images of the deployed services, or the tag NOT_BUILT."""
         images = {}
-        for name, built_by in self.builds.users.items():
+        for name, built_by in ({name: name for name in self.builds.imported} | self.builds.users).items():
             unbuilt = f"{self._repository('pull', built_by)}:{NOT_BUILT}"
-            images[name] = deployed[name]["image"] if name in deployed else unbuilt
+            images[name] = self._deployed[name]["image"] if name in self._deployed else unbuilt
         return images
 
     def run(self) -> dict[str, str]:
-        """Build and push the images; return {service: image}. Raise Refused: ``build_failed``, ``push_failed``."""
-        if self.builds.specs:
+        """Build or copy the images, and push them; return {service: image}, also of the `Builds.imported`.
+
+        :raises Refused: ``build_failed``, ``push_failed``
+        :raises NodeError: a copy has failed
+        """
+        if self.builds.specs or self._copies:
             self._prepare_registry()
-        images = {}
+        kept = [name for name in self.builds.imported if name not in self._copies]
+        images = {name: self._deployed[name]["image"] for name in kept} | self._copy_all()
         for name, spec in self.builds.specs.items():
             self.session.say(f"building {name} on {self._name}")
-            tag, digest = self._build(spec, self._repository("push", name))
-            self._tags[context.repository(self.builds.project.name, name).partition("/")[2]] = tag
-            images[name] = f"{self._repository('pull', name)}:{tag}@{digest}"
-        return {name: images[built_by] for name, built_by in self.builds.users.items()}
+            images[name] = self._build(name, spec)
+        for name, image in images.items():
+            repository = context.repository(self.builds.project.name, name)
+            self._tags[repository.partition("/")[2]] = image_names.split_tag(image)[1]
+        return images | {name: images[built_by] for name, built_by in self.builds.users.items()}
 
     def collect(self) -> None:
         """Delete the project's old images. Call this after the deployment has become healthy."""
-        if not self.builds.specs:
+        if not self.builds.specs and not self._copies:
             return
+        pushed = list(self._copies)
         if self._name == self._target:
             # `docker image prune --all` leaves an image in use only one of its names, maybe not the one that runs.
+            pushed += self.builds.specs
+        if pushed:
             remote = self._node.remote
-            names = [self._repository("push", name) for name in self.builds.specs]
+            names = [self._repository("push", name) for name in pushed]
             remote.run(remote.as_root(shell("docker", "image", "rm", *names)))
         collect_images(self.session, self.builds.project.name, self._tags)
 
@@ -158,8 +227,24 @@ class Builder:
         registry = f"{self.session.site.master.address}:{built_images.PORTS[access]}"
         return f"{registry}/{context.repository(self.builds.project.name, service)}"
 
-    def _build(self, spec: context.BuildSpec, repository: str) -> tuple[str, str]:
-        """Build and push an image, and return (tag, digest). The tag is the beginning of the image's ID."""
+    def _copy_all(self) -> dict[str, str]:
+        """Bring each image of an import to the manager once, and push it; return {service: image}."""
+        on_manager = {copy.id: copy.id for copy in self._copies.values() if copy.host == self._name}
+        images = {}
+        for name, copy in self._copies.items():
+            self.session.say(f"copying the image of {name} from {copy.host} to the master's registry")
+            repository = self._repository("push", name)
+            if copy.id not in on_manager:
+                copy.load_on(self._name, f"{repository}:latest")
+                on_manager[copy.id] = repository
+            script = shell("docker", "tag", on_manager[copy.id], repository)
+            prefix = imported.tag_prefix(self.builds.project.services[name])
+            images[name] = self._push(name, script, lambda _: None, prefix)
+        return images
+
+    def _build(self, service: str, spec: context.BuildSpec) -> str:
+        """Build and push the image of a service, and return its name for the nodes."""
+        repository = self._repository("push", service)
         exported = {name: value for name, value in spec.args.items() if _EXPORTABLE.fullmatch(name)}
         options = [f"--file={spec.dockerfile}", f"--label={built_images.LABEL}=true", *spec.options]
         for name, value in spec.args.items():
@@ -168,9 +253,6 @@ class Builder:
         exports = "\n".join(shell("export", f"{name}={value}") for name, value in exported.items())
         source = spec.context if isinstance(spec.context, str) else "-"
         script = f"""
-            set -e
-            exec 2>&1 9>{LOCK}
-            flock --nonblock 9 || {{ echo 'Waiting for another build'; flock 9; }}
             read -r exports
             (
                 eval "$(echo "$exports" | base64 -d)"
@@ -178,30 +260,49 @@ class Builder:
                 export BUILDX_NO_DEFAULT_ATTESTATIONS=1
                 exec {shell("docker", "build", "--force-rm", f"--tag={repository}", *options, "--", source)}
             )
-            # Docker does not sync, and after a power cut each later build would reuse layers with empty files.
-            sync
-            image={shell(repository)}:$(docker image inspect --format '{{{{.Id}}}}' {shell(repository)} | cut -c 8-19)
-            docker tag {shell(repository)} "$image"
-            trap 'docker image rm "$image" >/dev/null' EXIT
-            echo "Pushing $image"
-            DOCKER_CONFIG={built_images.PUSH_CONFIG} docker push "$image"
-            docker image prune --force --filter label={built_images.LABEL} >/dev/null || true
         """
         with tempfile.TemporaryFile() as stdin:
             stdin.write(base64.b64encode(exports.encode()) + b"\n")
             if source == "-":
                 context.write_archive(spec, stdin)
             stdin.seek(0)
-            code, output = stream(self.session, self._node, script, lambda sink: shutil.copyfileobj(stdin, sink))
+            return self._push(service, script, lambda sink: shutil.copyfileobj(stdin, sink))
+
+    def _push(self, service: str, create: str, write: Callable[[IO[bytes]], object], prefix: str = "") -> str:
+        """Create and push the image of a service, and return its name for the nodes.
+
+        :param create: a script that gives the image the name of the service's repository
+        :param write: writes that script's standard input
+        :param prefix: of the tag, which ends with the beginning of the image's ID
+        """
+        repository = self._repository("push", service)
+        script = f"""
+            set -e
+            exec 2>&1 9>{LOCK}
+            flock --nonblock 9 || {{ echo 'Waiting for another build'; flock 9; }}
+            {create}
+            # Docker does not sync, and after a power cut each later build would reuse layers with empty files.
+            sync
+            id=$(docker image inspect --format '{{{{.Id}}}}' {shell(repository)} | cut -c 8-19)
+            image={shell(f"{repository}:{prefix}")}$id
+            docker tag {shell(repository)} "$image"
+            trap 'docker image rm "$image" >/dev/null' EXIT
+            echo "Pushing $image"
+            DOCKER_CONFIG={built_images.PUSH_CONFIG} docker push "$image"
+            docker image prune --force --filter label={built_images.LABEL} >/dev/null || true
+        """
+        code, output = stream(self.session, self._node, script, write)
         pushed = _PUSHED.findall(output)
         if not code and pushed:
-            return pushed[-1][0], pushed[-1][1]
+            tag, digest = pushed[-1]
+            return f"{self._repository('pull', service)}:{tag}@{digest}"
         cause = process.last_line(output)
+        subject = f"service {service}"
         if f"Pushing {repository}:" in output:
             hint = "run `rpiomega apply`, and check the master's free space with `rpiomega doctor`"
-            raise Refused("push_failed", f"{self._name} cannot push the image: {cause}", hint, spec.subject)
+            raise Refused("push_failed", f"{self._name} cannot push the image: {cause}", hint, subject)
         hint = "see the output above; the running version is unchanged"
-        raise Refused("build_failed", f"the build failed on {self._name}: {cause}", hint, spec.subject)
+        raise Refused("build_failed", f"the build failed on {self._name}: {cause}", hint, subject)
 
 
 def stream(session: Session, node: Node, script: str, write: Callable[[IO[bytes]], object]) -> tuple[int, str]:

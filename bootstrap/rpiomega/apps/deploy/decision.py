@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field, replace
+from typing import Any
 
 from omega.apps.address import local_names
 from omega.apps.model import groups, ownership, read_only_backups
@@ -186,3 +187,10 @@ def _notes(spec: Spec, facts: ClusterFacts, node: NodeFacts) -> Iterator[str]:
             yield f"{name} needs a build: {error.message}"
         elif name not in node.builds.users:
             yield f"{name} uses the registry's {image}; to build it instead, add --build"
+    if not spec.request.original:
+        yield from (_note_on_import(name, project.services[name]) for name in node.builds.imported)
+
+
+def _note_on_import(name: str, service: dict[str, Any]) -> str:
+    hint = "to build it instead, add --build" if "build" in service else "to replace it, name another `image`"
+    return f"{name} keeps the image from its import; {hint}"

@@ -171,21 +171,25 @@ def build(cluster: SshCluster, decision: Decision, held: lock.DeploymentLock) ->
     images = {name: draft.images.get(tag, tag) for name, tag in builds.unbuilt_images.items()}
     if isinstance(draft, StackRecord):
         builder = Builder(cluster.session, builds)
-        built = builder.assume({}) if cluster.dry_run else builder.run()
+        built = builder.assume() if cluster.dry_run else builder.run()
         return Built(decision, builder, *decision.grants.admit(_stack_with_images(draft, images, built, builder)))
 
     old = decision.node.old
     phase = "building its images" if builds.users else "pulling its images"
     progress = DeploymentProgress(draft.node, list(draft.services), phase, draft.created)
     held.publish(progress)
-    builder = Builder(cluster.session, builds, draft.node)
-    built = builder.assume(old.services if old else {}) if cluster.dry_run else builder.run()
+    original = decision.spec.request.original
+    copies = original.copies if original else {}
+    builder = Builder(cluster.session, builds, draft.node, old.services if old else {}, copies)
+    built = builder.assume() if cluster.dry_run else builder.run()
+    if old:  # an image that is kept may have a former address of the master
+        built = {name: old.located(image) if name in builds.imported else image for name, image in built.items()}
     logins = decision.node.logins | manager_logins(cluster, set(map(image_names.login_key, built.values())))
     report = decision.node.report
     version = replace(draft.version, disks=report.disks, shares=report.shares, logins=logins)
     version = version.with_images(images | built, {})
-    original = decision.spec.request.original
-    known = read_images(cluster, draft.node, version, old, original.outlines if original else None)
+    outlines = {built[name]: image.outline for name, image in copies.items()}
+    known = read_images(cluster, draft.node, version, old, original.outlines | outlines if original else None)
     held.publish(replace(progress, phase="starting"))
 
     version = with_declared_volumes(version, known, old).rejecting(old.rejected if old else ())

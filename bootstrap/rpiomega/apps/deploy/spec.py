@@ -6,7 +6,8 @@ import time
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass, replace
 
-from omega.apps.images.images import Outlines
+from omega.apps.images import imported
+from omega.apps.images.images import ImageOutline
 from omega.apps.model import image_names
 from omega.apps.model.version import AppVersion
 from omega.apps.records import record_store
@@ -16,7 +17,7 @@ from omega.apps.run.preflight import NodeReport
 from omega.system import routes
 from rpiomega.apps import replication
 from rpiomega.apps.deploy import proxy
-from rpiomega.apps.deploy.build import Builds, always_pulls
+from rpiomega.apps.deploy.build import Builds, ImageCopy, always_pulls
 from rpiomega.apps.project import address, app, compose, ingress, names, permissions, stack, url_variables
 from rpiomega.apps.project.compose import OFF, Project
 from rpiomega.apps.project.redaction import private_values
@@ -36,12 +37,14 @@ class ImportedFrom:
     :param uses: as `AppVersion.uses`
     :param is_on_node: its host is a node; see `AppVersion.beside_original`
     :param outlines: of the pinned images, from its host
+    :param copies: the other images of its containers, by service
     """
 
     pins: dict[str, str]
     uses: dict[str, str]
     is_on_node: bool
-    outlines: Outlines = None
+    outlines: dict[str, ImageOutline]
+    copies: dict[str, ImageCopy]
 
 
 @dataclass(frozen=True)
@@ -189,7 +192,8 @@ def resolve(project: Project, kind: str, request: DeployRequest, facts: ClusterF
         record = _app_record(common, routed, converted, request, facts)
     else:
         record = _stack_record(common, routed, converted, request)
-    builds = Builds(routed, request.pull, _forced_builds(routed, request, facts.previous))
+    copied = _copied_images(routed, request, facts.previous)
+    builds = Builds(routed, request.pull, _forced_builds(routed, request, facts.previous, copied), copied)
     spec = Spec(request, record, converted, name_plan, builds, outcome)
     compose.refuse(routed, _problems(spec, facts))
     return spec
@@ -321,14 +325,28 @@ def wants_auto_update(option: str, key: str, previous: AppRecord | None) -> bool
     return key == compose.AUTO
 
 
-def _forced_builds(project: Project, request: DeployRequest, previous: DeploymentRecord | None) -> list[str]:
+def _copied_images(project: Project, request: DeployRequest, previous: DeploymentRecord | None) -> list[str]:
+    """Return the services whose image an import copies, or has copied."""
+    if request.original:
+        return list(request.original.copies)
+    deployed = previous.services if previous else {}
+    services = {name: service for name, service in project.services.items() if name in deployed}
+    return [name for name, service in services.items() if imported.is_copy_for(deployed[name]["image"], service)]
+
+
+def _forced_builds(
+    project: Project, request: DeployRequest, previous: DeploymentRecord | None, copied: Collection[str]
+) -> list[str]:
     """Return the services that prefer their `build` to their `image`. As in Compose, only a pull replaces a build."""
     if request.build:
         return list(project.services)
+    others = {name: service for name, service in project.services.items() if name not in copied}
+    if request.original:  # a registry's image of that name may be a stranger's
+        return list(others)
     if request.pull or not previous:
         return []
     built = [name for name, service in previous.services.items() if image_names.is_built(service["image"])]
-    return [name for name, service in project.services.items() if name in built and not always_pulls(service)]
+    return [name for name, service in others.items() if name in built and not always_pulls(service)]
 
 
 def _problems(spec: Spec, facts: ClusterFacts) -> Iterator[str]:
