@@ -217,6 +217,8 @@ LONG_FILES = {
         "salt/packages/dpkg.sls",
     ],
     "lab/test_own_proxy_lab.py": [
+        "_utils/omega/apps/run/own_proxy.py",
+        "_utils/omega/plans/proxy_check.py",
         "salt/firewall",
         "salt/keepalived",
         "_utils/omega/apps/address",

@@ -4,6 +4,7 @@ The tests are steps, in their order.
 """
 
 import functools
+import http.client
 import json
 import urllib.request
 
@@ -31,6 +32,43 @@ for port in sys.argv[1:]:
 PROXY = {"image": "python:3-slim", "init": True, "command": ["python", "-c", SERVER, "80", "443"]}
 PUBLISHED = {"ports": ["80:80", "443:443"]}
 SHOP = PROXY | {"x-ingress": {"name": "shop", "port": 80}}
+# Answers with a text that changes at each start.
+BACKEND = """\
+import http.server, uuid
+START = uuid.uuid4().hex.encode()
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.send_response(200)
+        self.end_headers()
+        self.wfile.write(START)
+http.server.ThreadingHTTPServer(("", 8000), Handler).serve_forever()
+"""
+# A stand-in for nginx, which this lab lacks. As if each start of a backend changed its address, it gives 502 from then
+# until RELOAD.
+STALE_PROXY = """\
+import http.server, os, urllib.request
+def status(host):
+    if not host.endswith(".example.org"):
+        return 404
+    name = host.partition(".")[0]
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    try:
+        start = opener.open(f"http://{name}:8000", timeout=3).read().decode()
+    except OSError:
+        return 502
+    try:
+        os.symlink(start, f"/tmp/cached-{name}")
+    except FileExistsError:
+        pass
+    return 200 if os.readlink(f"/tmp/cached-{name}") == start else 502
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.send_response(status(self.headers["Host"]))
+        self.end_headers()
+http.server.ThreadingHTTPServer(("", 80), Handler).serve_forever()
+"""
+RELOAD = "#!/bin/sh\nrm -f /tmp/cached-*\n"
+NGINX_SERVER = "server { listen 80; server_name NAME.example.org; location / { proxy_pass http://NAME:8000; } }\n"
 PING = "import sys, urllib.request; print(urllib.request.urlopen(f'http://{sys.argv[1]}/ping', timeout=9).read())"
 
 
@@ -73,6 +111,17 @@ def fetch(address, port):
             return json.load(response)
     except OSError as error:
         raise LabError(str(error)) from None
+
+
+def status_of(address, host):
+    connection = http.client.HTTPConnection(address, timeout=10)
+    try:
+        connection.request("GET", "/", headers={"Host": host})
+        return connection.getresponse().status
+    except OSError as error:
+        raise LabError(str(error)) from None
+    finally:
+        connection.close()
 
 
 @pytest.fixture(scope="module")
@@ -164,6 +213,44 @@ def test_a_kept_proxy_stays_at_its_nodes_address_with_its_other_ports(cluster):
     cluster.assert_proxy_answers(address)
     assert fetch(address, 8053) == [cluster.lab.address(1), None]
     cluster.assert_ingress_answers(cluster.address)
+
+
+def test_a_kept_proxys_names_are_listed_probed_and_work_after_each_change(cluster):
+    node = cluster.holder()
+    address = cluster.lab.node_address(node)
+    folder = cluster.lab.folder
+    cluster.must("rm", "kept", "--yes")
+    (folder / "family.conf").write_text("".join(NGINX_SERVER.replace("NAME", name) for name in ("blog", "wiki")))
+    (folder / "reload.sh").write_text(RELOAD)
+    (folder / "reload.sh").chmod(0o755)
+    mounts = ["./family.conf:/etc/nginx/conf.d/family.conf:ro", "./reload.sh:/usr/local/bin/nginx:ro"]
+    nginx = PROXY | {"command": ["python", "-c", STALE_PROXY], "ports": ["80:80"], "volumes": mounts}
+    backend = PROXY | {"command": ["python", "-c", BACKEND]}
+
+    def deploy(version, *options):
+        services = {"nginx": nginx, "blog": backend | {"environment": {"VERSION": version}}, "wiki": backend}
+        (folder / "family.yml").write_text(yaml.safe_dump({"name": "family", "services": services}))
+        return cluster.must("deploy", str(folder / "family.yml"), *options)
+
+    def blog_works():
+        return status_of(address, "blog.example.org") == 200
+
+    def status_names_the_blog():
+        return "blog.example.org" in cluster.rpiomega("status").stdout
+
+    deploy("1", "--proxy", address)
+    cluster.wait("the blog", blog_works, 30)
+    assert "http://wiki.example.org (through family)" in cluster.must("ps", "family")
+
+    assert "http://blog.example.org" in deploy("2", "--no-backup")
+    assert blog_works()
+
+    cluster.on(node, "docker exec family-nginx-1 ln -sf elsewhere /tmp/cached-blog")
+    assert not blog_works()
+    cluster.wait("a finding about the blog", status_names_the_blog, 60)
+    cluster.must("restart", "family", "blog")
+    assert blog_works()
+    assert not status_names_the_blog()
 
 
 def test_verify_accepts_the_ingress(cluster):

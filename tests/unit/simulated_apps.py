@@ -412,7 +412,7 @@ class SimulatedCluster(Cluster):
     def images_inspect(self, node, images, logins, outlines=None):
         return {image: ImageFacts(self.declared_volumes.get(image, []), []) for image in images}
 
-    def url_probe_request_all(self, node, urls, ingress, timeout):
+    def url_probe_request_all(self, node, urls, ingress, timeout, is_own_proxy=False):
         works = bool(set(self.running.values()) - self.silent_images)
         return dict.fromkeys(urls, Answer(works, is_rejected=bool(set(self.running.values()) & self.rejecting_images)))
 

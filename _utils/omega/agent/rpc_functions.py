@@ -100,6 +100,7 @@ FUNCTIONS = (
     "omega.apps.run.listing.read_apps",
     "omega.apps.run.listing.read_pool",
     "omega.apps.run.logs.last_lines",
+    "omega.apps.run.own_proxy.reload_proxy",
     "omega.apps.run.placement.move_label",
     "omega.apps.run.placement.read",
     "omega.apps.run.preflight.inspect",

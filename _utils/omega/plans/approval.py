@@ -82,7 +82,7 @@ def restored_record(earlier: AppRecord, current: AppRecord) -> AppRecord:
     earlier = _with_address_of(earlier, current)
     version = earlier.version.with_placement_of(current.version)
     record = replace(earlier, node=current.node, version=version.rejecting(_rejected(version, current.version)))
-    return replace(record, auto_update=current.auto_update, update_key=current.update_key)
+    return replace(record, auto_update=current.auto_update, update_key=current.update_key, proxied=current.proxied)
 
 
 def _with_address_of(earlier: AppRecord, current: AppRecord) -> AppRecord:

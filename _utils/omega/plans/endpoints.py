@@ -13,6 +13,7 @@ from omega.apps.records.record_store import AppRecord
 from omega.apps.run import logs
 from omega.apps.run.url_probe import NOT_HTTP, request_all
 from omega.apps.run.urls import HTTPS_PORTS, OTHER_PROTOCOL_PORTS, Answer
+from omega.plans import proxy_check
 from omega.plans.cluster import Cluster, SiteFacts
 from omega.system import routes
 from omega.system.errors import Refused
@@ -26,6 +27,7 @@ class Endpoints:
     """
     The URLs of a deployment: {URL: its service}, for its routes and for its published ports.
 
+    :param proxied: the same for those at the owner's own proxy, which only `check_app` requests
     :param version: of an app, whose .local names may resolve to its own address
     """
 
@@ -33,6 +35,7 @@ class Endpoints:
     ports: dict[str, str] = field(default_factory=dict)
     answers: dict[str, Answer] = field(default_factory=dict)
     version: AppVersion | None = None
+    proxied: dict[str, str] = field(default_factory=dict)
 
     def add_port(self, service: str, address: str, published: int | str, target: int, protocol: str) -> None:
         """Add the likely URL of a published port."""
@@ -88,7 +91,7 @@ class Endpoints:
         width = max(map(len, states), default=0)
         lines = []
         for name, state in sorted(states.items()):
-            own = [url for url, service in (requested_routes | self.ports).items() if service == name]
+            own = [url for url, service in (self.proxied | requested_routes | self.ports).items() if service == name]
             lines.append("  ".join([f"  {name:<{width}}", state, *self._summarize(own)]).rstrip())
         return lines
 
@@ -98,7 +101,7 @@ class Endpoints:
             return [self._describe(url) for url in own]
         alike: dict[object, list[str]] = {}
         for url in own:
-            key = url if url in self.routes else (urlsplit(url).scheme, urlsplit(url).port, self.answers.get(url))
+            key = (urlsplit(url).scheme, urlsplit(url).port, self.answers.get(url)) if url in self.ports else url
             alike.setdefault(key, []).append(url)
         return [self._describe(first) + (f" and {len(rest)} more" if rest else "") for first, *rest in alike.values()]
 
@@ -109,24 +112,32 @@ class Endpoints:
         return f"{url} ({detail})" if detail else url
 
 
-def check_app(cluster: Cluster, record: AppRecord) -> Endpoints:
-    """Request the URLs of an app, show the logs behind routes that fail, and return the URLs. Raise Refused."""
+def check_app(cluster: Cluster, record: AppRecord, worked_before: Collection[str] | None = None) -> Endpoints:
+    """
+    Request the URLs of an app, show the logs behind routes that fail, and return the URLs. Raise Refused.
+
+    :param worked_before: the result of `working_routes`, if it is known; see `required` of `proxy_check.check`
+    """
+    through_proxies = proxy_check.check(cluster, record, worked_before)
     endpoints = of_app(cluster.site, record)
     endpoints.request(cluster, record.node)
     failed = [url for url, answer in endpoints.answers.items() if not answer.works]
     if services := [service for url, service in endpoints.routes.items() if url in failed]:
         cluster.show_service_logs(cluster.query(record.node, logs.last_lines, record.version.name, services))
     endpoints.require_answers()
+    endpoints.proxied = {item.url: item.service for item in record.proxied}
+    endpoints.answers = through_proxies | endpoints.answers
     return endpoints
 
 
 def working_routes(cluster: Cluster, record: AppRecord) -> list[str]:
-    """Return the routes of an app that work now."""
+    """Return the routes of an app that work now, at the ingress or at the owner's own proxy."""
+    working = proxy_check.working_urls(cluster, record)
     targets = list(of_app(cluster.site, record).routes)
-    if not targets or not cluster.site.ingress:
-        return []
-    answers = cluster.query(cluster.manager, request_all, targets, cluster.site.ingress, 0.0)
-    return [url for url, answer in answers.items() if answer.works]
+    if targets and cluster.site.ingress:
+        answers = cluster.query(cluster.manager, request_all, targets, cluster.site.ingress, 0.0)
+        working += [url for url, answer in answers.items() if answer.works]
+    return working
 
 
 def of_app(site: SiteFacts, record: AppRecord) -> Endpoints:

@@ -13,7 +13,7 @@ from omega.apps.model.trees import Tree
 from omega.apps.records import supervisor_service
 from omega.apps.records.record_store import AppRecord
 from omega.apps.run import control, placement, release
-from omega.plans import endpoints
+from omega.plans import endpoints, proxy_check
 from omega.plans.base import Operation
 from omega.plans.cluster import ROLLED_BACK, Cluster, not_deployed
 from omega.system.errors import Failure
@@ -98,6 +98,8 @@ class Release(Operation):
             phrases.append("have Swarm keep it running, and set up its routes")
         for route in self.record.routes.entries:
             phrases.append(f"serve {'https' if route.get('tls', True) else 'http'}://{route['name']}.local")
+        for proxy in sorted({item.proxy for item in self.record.proxied}):
+            phrases.append(f"reload {proxy} if it is an nginx, and request the URLs that it serves")
         if self.name_search:
             phrases.append(self.name_search.describe())
         if self._previous_release():
@@ -114,7 +116,11 @@ class Release(Operation):
 
     def _release(self, cluster: Cluster) -> None:
         previous = self._previous_release()
-        worked_before = endpoints.working_routes(cluster, previous) if previous else []
+        worked_before = []
+        if previous:
+            worked_before = endpoints.working_routes(cluster, previous)
+        elif self.fallback:  # the same version may get new containers too
+            worked_before = proxy_check.working_urls(cluster, self.fallback)
         result = self._activate(cluster)
         if result.is_starting:
             raise not_deployed(cluster, result.error, self._describe_choices(result), result.logs, STILL_STARTING)
@@ -122,7 +128,7 @@ class Release(Operation):
             self._show_what_works(cluster, result)
             raise not_deployed(cluster, result.error, result.outcome, result.logs)
         self._add_name(cluster, result)
-        self.urls = endpoints.check_app(cluster, self.record)
+        self.urls = endpoints.check_app(cluster, self.record, worked_before)
         self.urls.require_acceptance(worked_before)  # a rollback would not cure the other rejections
         if self.checkpoint == POOL:
             self._update_standby(cluster)
@@ -214,6 +220,12 @@ class Release(Operation):
         cluster.say(*self.urls.service_lines(states))
 
     def undo(self, cluster: Cluster) -> str:
+        outcome = self._return_to_previous(cluster)
+        if self.fallback:
+            proxy_check.reload_proxies(cluster, self.fallback)
+        return outcome
+
+    def _return_to_previous(self, cluster: Cluster) -> str:
         if not self._activation:  # the node has rolled back by itself, as it must when the connection is lost
             return ""
         if self._activation.error and self.deployed:  # it is still starting, or no earlier version has worked

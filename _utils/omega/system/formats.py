@@ -213,7 +213,7 @@ RECOVERY_KIT = Format("recovery-kit")
 MASTER_ARCHIVE = Format("master-archive")
 
 # On the master.
-DEPLOYMENT = Format("deployment", (_with_defaults,), unstamped=_first_deployment)
+DEPLOYMENT = Format("deployment", (_with_defaults, _with_defaults), unstamped=_first_deployment)
 APP_HISTORY = Format("app-history", (_with_defaults,), envelope="entries")
 PLACEMENT_HISTORY = Format("placement-history", envelope="assignments")
 SOURCES = Format("sources")

@@ -24,6 +24,7 @@ from omega.apps.model.state import FINISHED, STOPPED, AppState
 from omega.apps.records import in_progress
 from omega.apps.records.record_store import AppRecord, DeploymentRecord
 from omega.apps.run import control
+from omega.plans import proxy_check
 from omega.system import units
 from omega.system.compose_file import escaped
 from omega.system.errors import Failure
@@ -280,6 +281,7 @@ def _offer_restart(app: DeployedApp, location: Location, timeout: int) -> None:
         with app.cluster.lock(name, timeout):
             node = app.cluster.placement.app_node(name)
             app.cluster.call(node, control.start, name, services, timeout, restart=True)
+        proxy_check.check_started(app.cluster, app.record)
         session.say(f"restarted {words}")
     else:
         session.say(f"next: rpiomega restart {words}{session.site_option}")

@@ -6,10 +6,14 @@ import contextlib
 from collections.abc import Iterator, Sequence
 
 from omega.agent.rpc import Request
+from omega.apps.records.record_store import AppRecord
 from omega.apps.run.control import read_state, start, stop
 from omega.apps.run.placement import Placement
 from omega.cluster.services.service_states import RestartService
+from omega.plans import proxy_check
+from omega.system.errors import Failure
 from rpiomega.apps import lock
+from rpiomega.apps.cluster import SshCluster
 from rpiomega.apps.overview import SwarmOverview, read_swarm, read_swarm_or_nodes
 from rpiomega.errors import BadInput, NodeError, about_node
 from rpiomega.remote.managers import connect
@@ -36,6 +40,18 @@ def run(session: Session, action: str, name: str, services: Sequence[str], timeo
         request = Request.of(start, name, services, timeout, restart=action == "restart")
     with locked_app(session, swarm, name, timeout) as node, about_node(node):
         connect(session, node).send(request, read_only=False)
+    if action != "stop" and swarm.apps[name].proxied:
+        _check_proxied_urls(SshCluster(session), name)
+
+
+def _check_proxied_urls(cluster: SshCluster, app: str) -> None:
+    try:
+        record = cluster.read_record(app)
+    except Failure as error:  # a restart also works without the master
+        cluster.warn(f"warning: the URLs of {app} at your proxy are not checked: {error}")
+        return
+    if isinstance(record, AppRecord):
+        proxy_check.check_started(cluster, record)
 
 
 @contextlib.contextmanager

@@ -161,6 +161,7 @@ def _row(swarm: SwarmOverview, name: str) -> dict[str, Any]:
         "desired": state.desired,
         "nodes": swarm.node_names(state.nodes),
         "urls": state.urls,
+        "proxied": state.proxied,
         "public": state.public,
         "ports": list(_published_ports(swarm, service)),
         "data": [_data_location(swarm, state, data) for data in state.data],
@@ -250,6 +251,7 @@ def _copy_row(copy: CopyState, node: str, urls: list[str]) -> dict[str, Any]:
         "desired": state.count_desired(copy.services),
         "nodes": [node],
         "urls": urls,
+        "proxied": {},
         "public": [],
         "ports": [],
         "data": [],
@@ -322,7 +324,8 @@ def _url_cells(row: dict[str, Any]) -> list[str]:
     cells = {urlsplit(url).hostname: url for url in row["urls"]}
     for name in row["public"]:
         cells[name] = f"{cells.get(name, name)} (public)"
-    return list(cells.values())
+    proxied = [f"{url} (through {proxy})" for url, proxy in row.get("proxied", {}).items()]
+    return [*proxied, *cells.values()]
 
 
 def _port_cells(row: dict[str, Any]) -> list[str]:

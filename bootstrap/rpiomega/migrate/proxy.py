@@ -14,9 +14,9 @@ from omega.system import input_limits, routes, small_files
 from rpiomega.apps.cluster import SshCluster
 from rpiomega.apps.deploy import facts, listing
 from rpiomega.apps.deploy import proxy as question
-from rpiomega.apps.project import ingress
+from rpiomega.apps.project import behind_proxy, ingress
 from rpiomega.apps.project.compose import Project
-from rpiomega.apps.proxy import handover, overrides, recognition
+from rpiomega.apps.proxy import handover, overrides, recognition, served
 from rpiomega.apps.proxy.container import ProjectService
 from rpiomega.apps.proxy.handover import Household
 from rpiomega.apps.proxy.known import TRAEFIK
@@ -56,6 +56,8 @@ class ProxyImport:
         if not site.ingress.address:
             _withhold_labels(candidates)  # a later ingress would serve them without their proxy's logins
             if not self.answer:
+                if any(map(_may_have_proxy, [*candidates, *others])):
+                    _add_served_urls(candidates, self._household([*candidates, *others]))
                 return candidates, []
         household = self._household([*candidates, *others])
         proxy = next((proxy for proxy in household.proxies if proxy.competes_with_ingress), None)
@@ -82,6 +84,8 @@ class ProxyImport:
         if not {proxy.container.project.name, *changes.files, *if_kept.files}.intersection(wanted):
             for candidate in candidates:  # one that was not named may come along
                 _apply(candidate, if_kept)
+            if answer != question.INGRESS:
+                _add_served_urls(candidates, household)
             return candidates, []
 
         own_address = self._address() if self.is_in_place else ""
@@ -98,6 +102,8 @@ class ProxyImport:
             lines = ["", f"{proxy} keeps its routes, at {answer}; {hint}"]
             lines.append(f"  all ports of {proxy.container.project.name} move there")
             lines += self._describe_stale_routes(proxy, household)
+        if answer != question.INGRESS:
+            _add_served_urls(candidates, household)
         lines += [f"  {note}" for note in changes.notes]
         if changes.dropped:
             lines.append(f"  {changes.dropped} is not imported; stop it on {self.host.name} when you no longer need it")
@@ -240,6 +246,19 @@ def _withhold_labels(candidates: Sequence[Candidate]) -> list[str]:
                 candidate.override.setdefault("services", {}).setdefault(name, {})[ingress.LABELS_KEY] = False
                 withheld.append(f"{candidate.name}/{name}")
     return withheld
+
+
+def _may_have_proxy(candidate: Candidate) -> bool:
+    services = candidate.project.services.values() if candidate.project else []
+    return any(map(recognition.program_of, services))
+
+
+def _add_served_urls(candidates: Sequence[Candidate], household: Household) -> None:
+    """Write the URLs of a proxy that stays into the overrides. Its configuration may be data, which `deploy` lacks."""
+    for container, value in served.find(household).values.items():
+        for candidate in candidates:
+            if candidate.project is container.project:
+                candidate.override.setdefault("services", {}).setdefault(container.name, {})[behind_proxy.KEY] = value
 
 
 def _apply(candidate: Candidate, changes: Overrides) -> None:

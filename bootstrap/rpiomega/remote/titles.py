@@ -52,6 +52,7 @@ STEPS = {
     "install_packages": "installing rsync",
     "measure": "measuring the data",
     "pull": "pulling the images",
+    "reload_proxy": "reloading the proxy",
     "request_all": "testing the URLs",
     "resolve": "looking up the images",
     "restart_service": "restarting the service",

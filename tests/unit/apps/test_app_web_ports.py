@@ -76,10 +76,10 @@ def test_a_redirection_to_an_open_port_of_the_same_name_works_if_that_speaks_its
 
 
 def test_the_ports_of_an_app_with_its_own_address_are_tried_there(monkeypatch):
-    monkeypatch.setattr(urls, "request", lambda _, address: urls.Answer(True, "no", address != "192.0.2.53"))
+    monkeypatch.setattr(urls, "request", lambda _, address, _own: urls.Answer(True, "no", address != "192.0.2.53"))
     labels = {"traefik.http.routers.a.rule": "Host(`shop.local`)"}
     specs = {"plain": {"Labels": labels}, "own": {"Labels": {**labels, "rpiomega.address": "192.0.2.53"}}}
-    assert urls.probe(specs, "192.0.2.9") == {"plain": "https://shop.local: no", "own": ""}
+    assert urls.probe(specs, {}, "192.0.2.9") == {"plain": "https://shop.local: no", "own": ""}
 
 
 def test_a_redirection_that_sets_a_cookie_is_no_loop():

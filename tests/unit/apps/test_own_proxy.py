@@ -12,9 +12,9 @@ import yaml
 from omega.apps.records.record_store import AppRecord, AppRoutes
 from omega.system import compose_file, routes
 from rpiomega.apps.deploy import proxy as question
-from rpiomega.apps.project import app, compose, ingress, names
+from rpiomega.apps.project import app, behind_proxy, compose, ingress, literal_values, names
 from rpiomega.apps.project.compose import Project
-from rpiomega.apps.proxy import handover, overrides, recognition
+from rpiomega.apps.proxy import handover, overrides, recognition, served
 from rpiomega.apps.proxy.container import ProjectService
 from rpiomega.apps.proxy.handover import Household
 from rpiomega.errors import BadInput
@@ -586,3 +586,90 @@ def test_labels_on_the_network_of_the_owners_traefik_are_left_to_it(network, kee
 def test_a_login_without_usable_hashes_is_refused(users):
     assert not routes.problem(WITH_LOGIN[0])
     assert routes.problem({**OPEN[0], "basic_auth": users})
+
+
+# -- the URLs of a proxy that stays --------------------------------------------------------------------------
+
+CONF = "/etc/nginx/conf.d/blog.conf"
+PLAIN = SERVER.format("", "")
+WITH_TLS = PLAIN.replace("listen 80", "listen 443 ssl")
+CADDY_SITE = "blog.example.org {\n reverse_proxy blog:8000\n}"
+
+
+@pytest.mark.parametrize(
+    ("image", "settings", "expected"),
+    [
+        ("nginx", {"files": {CONF: PLAIN}}, "http"),
+        ("nginx", {"files": {CONF: PLAIN + WITH_TLS}}, "https"),
+        ("nginx", {"files": {CONF: SERVER.format("auth_request /check;", "")}}, "http"),
+        ("nginx", {"files": {CONF: PLAIN.replace("blog:8000", "192.168.1.5:8081")}}, "http"),
+        ("nginx", {"files": {CONF: WITH_TLS}, "ports": WEB_PORTS[:1]}, ""),
+        ("nginx", {"files": {CONF: PLAIN.replace("listen 80", "listen 8080")}}, ""),
+        ("nginx", {"files": {CONF: PLAIN.replace("location /", "location /blog")}}, ""),
+        ("nginx", {"files": {CONF: PLAIN.replace("blog.example", "*.example")}}, ""),
+        (
+            "swag",
+            {"files": {CONF: WITH_TLS.replace("example.org", "*")}, "environment": {"URL": "example.org"}},
+            "https",
+        ),
+        ("swag", {"files": {CONF: WITH_TLS.replace("example.org", "*")}}, ""),
+        ("caddy", {"files": {"/etc/caddy/Caddyfile": CADDY_SITE}}, "https"),
+        ("caddy", {"files": {"/etc/caddy/Caddyfile": f"http://{CADDY_SITE}"}}, "http"),
+        ("traefik", {"files": {}, "labels": LABELS}, "http"),
+        ("traefik", {"files": {}, "labels": {**LABELS, f"{ROUTER}.tls.certresolver": "le"}}, "https"),
+        ("traefik", {"files": {}, "labels": LABELS, "command": ["--entrypoints.websecure.http.tls=true"]}, "https"),
+    ],
+)
+def test_a_kept_proxys_url_has_the_scheme_that_it_serves(image, settings, expected):
+    _, home = household(image, **settings)
+    value = {"app": "front", "urls": [f"{expected}://blog.example.org"]}
+    assert served.find(home).values == ({home.containers[1]: value} if expected else {})
+
+
+BEHIND_CADDY = """
+services:
+  caddy: {image: caddy, ports: ['443:443'], volumes: ['./Caddyfile:/etc/caddy/Caddyfile:ro']}
+  blog: {image: blog, KEY}
+"""
+
+
+@pytest.mark.parametrize(
+    ("key", "expected"),
+    [
+        ("", [("https://blog.example.org", "blog", "home")]),
+        ("x-behind-proxy: none", []),
+        ("x-behind-proxy: {app: front, urls: ['http://a.lan/blog']}", [("http://a.lan/blog", "blog", "front")]),
+    ],
+)
+def test_deploy_reads_the_urls_unless_the_owner_has_written_them(load, key, expected):
+    project = load(BEHIND_CADDY.replace("KEY", key), Caddyfile=f"{CADDY_SITE}\n{CADDY_SITE.replace('blog', 'wiki')}")
+    urls, (note,) = question.proxied_urls(project, [])
+    assert [(item.url, item.service, item.proxy) for item in urls] == expected
+    assert "https://wiki.example.org" in note
+    assert not list(behind_proxy.problems(project, is_stack=False))
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        "https://a.lan",
+        {"app": "front"},
+        {"app": "../front", "urls": []},
+        {"app": "front", "urls": "https://a.lan"},
+        *(
+            {"app": "front", "urls": [url]}
+            for url in ("https://a.lan:8443", "http://192.0.2.7", "http://a,b", "a.lan", 1)
+        ),
+    ],
+    ids=str,
+)
+def test_a_url_can_name_neither_an_address_nor_a_port(value):
+    project = container("blog", **{behind_proxy.KEY: value}).project
+    assert list(behind_proxy.problems(project, is_stack=False))
+    assert behind_proxy.urls(project, {}) == []
+
+
+@pytest.mark.parametrize(("url", "may_be_secret"), [("https://blog.example.org", False), ("https://a:b@c.lan", True)])
+def test_the_urls_do_not_keep_an_override_out_of_git(url, may_be_secret):
+    text = yaml.safe_dump({"services": {"web": {behind_proxy.KEY: {"app": "front", "urls": [url]}}}})
+    assert literal_values.are_in(text.encode()) == may_be_secret

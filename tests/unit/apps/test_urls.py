@@ -2,7 +2,10 @@
 
 import contextlib
 import socket
+import threading
 from concurrent.futures import ThreadPoolExecutor
+
+import pytest
 
 from omega.apps.run import urls
 
@@ -43,3 +46,19 @@ def test_an_endless_response_works():
                 connection.sendall(b"frame")
 
     assert request(respond) == urls.Answer(True)
+
+
+@pytest.mark.parametrize(("status", "works"), [(200, True), (401, True), (404, True), (302, True), (502, False)])
+def test_the_owners_proxy_gets_the_name_and_a_login_is_an_answer(status, works):
+    received = []
+
+    def serve():
+        with server.accept()[0] as connection:
+            received.append(connection.recv(65536))
+            connection.sendall(f"HTTP/1.1 {status} X\r\nLocation: https://login.invalid/\r\n\r\n".encode())
+
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        threading.Thread(target=serve, daemon=True).start()
+        url = f"http://blog.invalid:{server.getsockname()[1]}"
+        assert urls.answer_of(url, "127.0.0.1", is_own_proxy=True).works == works
+    assert b"Host: blog.invalid" in received[0]

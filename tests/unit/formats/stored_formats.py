@@ -24,6 +24,7 @@ from omega.apps.model.state import JOB_FAILED, JobResult
 from omega.apps.model.trees import Tree
 from omega.apps.model.version import AppVersion, Forward, Port, ProjectFile, WebPort
 from omega.apps.records import history, placement_history, record_store, source_store, update_journal
+from omega.apps.records.proxied import ProxiedUrl
 from omega.apps.records.update_notices import Notice
 from omega.apps.run import journal, runtime
 from omega.backup import disk_retention, inventory, repositories, save, state
@@ -232,6 +233,7 @@ class AppRecord(Stored):
             node="pi2",
             routes=record_store.AppRoutes({"traefik.enable": "true"}, [{"host": "blog.local"}]),
             auto_update=True,
+            proxied=[ProxiedUrl("https://blog.example.org", "web", "proxy")],
         )
         record_store.save(SECRETS, "blog", record.to_text())
 

@@ -5,12 +5,13 @@ import contextlib
 import http.server
 import itertools
 import threading
+from dataclasses import replace
 
 import dashboard_data as data
 import pytest
 
 from omega.system.polling import until
-from rpiomega.health.dashboard import icon_cache, icon_search, server
+from rpiomega.health.dashboard import apps, icon_cache, icon_search, server, shortcuts
 
 PNG = b"\x89PNG\r\n\x1a\n"
 OK = b"HTTP/1.0 200 OK\r\nContent-Type: image/png\r\n\r\n"
@@ -123,6 +124,34 @@ def test_no_request_waits_for_a_search_and_only_running_apps_are_searched(monkey
     app_answers.set()
     assert until(lambda: client.get("/icons/immich.local").text, 30, "the icon", pause=0.01) == "data:icon"
     assert searches == [("https://immich.local", data.INGRESS["address"])]
+
+
+@pytest.mark.parametrize(
+    ("proxied", "expected"),
+    [
+        (["https://www.example.org", "https://example.org"], {"example": "https://example.org"}),
+        (["https://admin.lan"], {"shop": "https://admin.lan"}),
+        (["http://pi.lan/a", "http://pi.lan/b"], {"a": "http://pi.lan/a", "b": "http://pi.lan/b"}),
+    ],
+)
+def test_a_tile_prefers_the_urls_at_the_owners_proxy(proxied, expected):
+    local = ["https://shop.local", "https://admin.local"]
+    tile = apps.Tile("shop", apps.State.RUNNING, {}, False, local, proxied=dict.fromkeys(proxied, ""))
+    others = {} if "shop" in expected else {"admin": "https://admin.local"}
+    assert {item.label: item.url for item in shortcuts.of_tile(tile, "", "")} == expected | others
+
+
+def test_the_icon_of_a_proxied_url_comes_from_the_proxy(monkeypatch):
+    snapshot = data.twelve_apps()
+    services = snapshot.cluster.services
+    name = next(key for key, service in services.items() if "https://immich.local" in service.urls)
+    fields = {"proxied": {"https://photos.lan": "jellyfin"}, "proxy_addresses": {"jellyfin": "192.0.2.80"}}
+    services[name] = replace(services[name], **fields)
+    monkeypatch.setattr(icon_search, "find", lambda _url, own_urls, address: f"{own_urls} {address}")
+    client = server.create_app(server.LivePage(lambda: snapshot)).test_client()
+    assert 'href="https://photos.lan"' in client.get("/").text
+    icon = until(lambda: client.get("/icons/photos.lan").text, 30, "the icon", pause=0.01)
+    assert icon == "['https://photos.lan'] 192.0.2.80"
 
 
 @pytest.mark.parametrize(("result", "lifetime"), [("icon", icon_cache.LIFETIME), ("", icon_cache.RETRY_INTERVAL)])

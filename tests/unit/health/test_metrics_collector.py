@@ -227,6 +227,32 @@ def test_only_the_leader_requests_the_urls_and_an_app_has_its_own_name(manager, 
     assert {series: value for series, value in found.items() if "answers" in series} == expected
 
 
+@pytest.mark.parametrize(
+    ("proxy_labels", "expected"),
+    [
+        ({naming.SERVICES_LABEL: "nginx"}, ["192.0.2.2"]),
+        ({naming.SERVICES_LABEL: "nginx", naming.ADDRESS_LABEL: "192.0.2.80"}, ["192.0.2.80"]),
+        ({}, []),  # not an app
+    ],
+)
+def test_a_proxied_url_is_requested_at_its_proxy_also_without_an_ingress(manager, monkeypatch, proxy_labels, expected):
+    nodes, app, proxy = [node("a"), node("b")], service("shop"), service("front")
+    nodes[0]["ManagerStatus"]["Leader"] = True
+    nodes[1]["ManagerStatus"]["Addr"] = "192.0.2.2:2377"
+    app["Spec"]["Labels"] = {"rpiomega.proxied": "front=https://shop.example.org,gone=https://old.example.org"}
+    proxy["Spec"]["Labels"] = proxy_labels
+    addresses = []
+
+    def request(_url, address, _is_own_proxy):
+        addresses.append(address)
+        return Answer(False, "status 502")
+
+    monkeypatch.setattr("omega.apps.run.urls.request", request)
+    found = manager({"/nodes": nodes, "/services": [app, proxy], "/tasks": [task("shop", "a"), task("front", "b")]})
+    assert addresses == expected
+    assert found.get('service_answers{service="shop"}') == (0 if expected else None)
+
+
 @pytest.mark.parametrize("runs_here", [True, False])
 def test_a_job_counts_as_failed_until_it_succeeds_and_only_on_the_apps_node(board, monkeypatch, tmp_path, runs_here):
     jobs = {"a": JobResult("failed"), "b": JobResult("running", error="exit code 1"), "c": JobResult("succeeded")}

@@ -128,6 +128,20 @@ def test_an_app_gets_a_name_only_if_the_running_proxy_gives_the_same(settle, ans
     assert (name != "none") == is_named
 
 
+@pytest.mark.parametrize(("ingress", "answer"), [("192.168.1.9", "192.168.1.21"), ("", "")])
+def test_an_app_behind_a_kept_proxy_gets_its_urls(monkeypatch, ingress, answer):
+    def query(_machine, _function, pattern):
+        return {SITE: SERVER.format("")} if fnmatch.fnmatch(SITE, pattern) else {}
+
+    monkeypatch.setattr(facts, "taken_names", lambda *_: {})
+    site = SimpleNamespace(ingress=SimpleNamespace(address=ingress, domain=""))
+    cluster = SimpleNamespace(session=SimpleNamespace(site=site), swarm=None, query=query)
+    host = OldHost("old", survey.Survey([]), is_node=False, address=ADDRESS)
+    front, blog = behind_nginx()
+    ProxyImport(cluster, host, answer, {}, is_in_place=False).settle([front, blog], [], ["front", "blog"])
+    assert blog.override["services"]["main"]["x-behind-proxy"] == {"app": "front", "urls": ["http://blog.example.org"]}
+
+
 NGINX = SERVER.format("location PATH { proxy_pass http://blog:8000; }")
 CADDY = "blog.example.org {\n reverse_proxy blog:8000\n PART\n}"
 CADDYFILE = "/etc/caddy/Caddyfile"

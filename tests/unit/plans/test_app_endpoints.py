@@ -48,7 +48,7 @@ def test_without_routes_one_port_must_answer():
 @pytest.mark.parametrize(("ingress", "waits_for_all"), [("192.0.2.9", True), ("", False)])
 def test_a_node_waits_for_all_routes_but_only_for_the_first_port(monkeypatch, ingress, waits_for_all):
     remaining = {"http://fast": itertools.count(1, -1), "http://slow": itertools.count(3, -1)}
-    monkeypatch.setattr(url_probe.urls, "request", lambda url, ingress: Answer(next(remaining[url]) == 0))
+    monkeypatch.setattr(url_probe.urls, "request", lambda url, *_: Answer(next(remaining[url]) == 0))
     monkeypatch.setattr(job, "sleep", lambda seconds: None)
     answers = url_probe.request_all(list(remaining), ingress, 5)
     assert answers == {"http://fast": Answer(True), "http://slow": Answer(waits_for_all)}
@@ -60,7 +60,7 @@ def test_a_closed_port_does_not_answer():
 
 
 def test_a_route_needs_more_than_an_open_port(monkeypatch):
-    def reset(url, ingress):
+    def reset(url, *_):
         raise ConnectionResetError
 
     monkeypatch.setattr(url_probe.urls, "request", reset)

@@ -12,6 +12,7 @@ from typing import Any, Optional, Union
 
 from omega.apps.model.version import AppVersion, WebPort
 from omega.apps.records import placement_history
+from omega.apps.records.proxied import ProxiedUrl
 from omega.system import files, formats, layout, schema
 from omega.system.errors import Refused
 
@@ -110,6 +111,7 @@ class AppRecord(CommonRecord):
     :param auto_update: the master updates this app by itself; see `omega.master.unattended`
     :param replaces_proxy: the ingress has the routes of the project's own proxy: `deploy --proxy ingress`
     :param update_key: the project's `x-update`. `deploy --update` holds until that changes
+    :param proxied: its URLs at the owner's own reverse proxy
     """
 
     version: AppVersion = field(default_factory=lambda: AppVersion({}))
@@ -118,6 +120,7 @@ class AppRecord(CommonRecord):
     auto_update: bool = False
     update_key: str = ""
     replaces_proxy: bool = False
+    proxied: list[ProxiedUrl] = field(default_factory=list)
 
     @property
     def home(self) -> str:

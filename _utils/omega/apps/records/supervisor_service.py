@@ -6,6 +6,7 @@ from typing import Any
 
 from omega.apps.address import local_names
 from omega.apps.model import naming
+from omega.apps.records import proxied
 from omega.apps.records.record_store import AppRecord
 from omega.system import routes
 from omega.system.dockerd import STACK_NAME
@@ -53,7 +54,12 @@ def spec(record: AppRecord, is_remote: bool = False) -> dict[str, Any]:
         task["RestartPolicy"] = {"Condition": "any", "Delay": SECOND}
     return {
         "Name": name_of(app),
-        "Labels": {**record.routes.labels, **own_labels, **local_names.labels(version)},
+        "Labels": {
+            **record.routes.labels,
+            **own_labels,
+            **local_names.labels(version),
+            **proxied.labels(record.proxied),
+        },
         "TaskTemplate": task,
         "Mode": {"Replicated": {"Replicas": 1}},
         "UpdateConfig": {"Parallelism": 1, "Order": "start-first", "Monitor": SECOND},

@@ -16,19 +16,20 @@ GREETING_TIMEOUT = 0.3  # seconds within which Docker's proxy closes a connectio
 NOT_HTTP = "not HTTP"
 
 
-def request_all(targets: list[str], ingress: str, timeout: float) -> dict[str, Answer]:
+def request_all(targets: list[str], ingress: str, timeout: float, is_own_proxy: bool = False) -> dict[str, Answer]:
     """
     Request URLs from this node for up to `timeout` seconds, and return their last answers.
 
     :param targets: the URLs; the scheme of a published port may be tcp
     :param ingress: for routes, the address to connect to; then all must answer. For ports "", and one is enough
+    :param is_own_proxy: as for `urls.request`
     """
     answers = dict.fromkeys(targets, Answer(False))
 
     def probe() -> bool:
         for url in targets:
             if not answers[url].ok:
-                answers[url] = _request(url, ingress)
+                answers[url] = urls.answer_of(url, ingress, is_own_proxy) if ingress else _request_port(url)
         silent = [url for url in targets if not answers[url].ok]
         if silent and (ingress or silent == targets):
             raise NotYet("; ".join(f"{url}: {answers[url].detail}" for url in silent))
@@ -39,14 +40,11 @@ def request_all(targets: list[str], ingress: str, timeout: float) -> dict[str, A
     return answers
 
 
-def _request(url: str, ingress: str) -> Answer:
+def _request_port(url: str) -> Answer:
     parts = urlsplit(url)
-    try:
-        if parts.scheme != "tcp":
-            return urls.request(url, ingress)
-    except (OSError, http.client.HTTPException) as error:
-        if ingress:
-            return Answer(False, str(error))
+    if parts.scheme != "tcp":
+        with contextlib.suppress(OSError, http.client.HTTPException):
+            return urls.request(url)
     try:
         with socket.create_connection((parts.hostname, parts.port or 0), urls.TIMEOUT) as plain:
             plain.settimeout(GREETING_TIMEOUT)

@@ -8,13 +8,14 @@ import socket
 import ssl
 import string
 import time
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from http import HTTPStatus
 from typing import Any
 from urllib.parse import quote, urljoin, urlsplit, urlunsplit
 
+from omega.apps.records import proxied
 from omega.system import routes
 
 TIMEOUT = 10  # seconds
@@ -52,11 +53,12 @@ class Answer:
         return self.ok and not self.is_rejected
 
 
-def request(url: str, ingress: str = "") -> Answer:
+def request(url: str, ingress: str = "", is_own_proxy: bool = False) -> Answer:
     """
     Send a GET request, and follow redirections within the same site, with their cookies.
 
     :param ingress: the address that gets the request; by default the URL's own host
+    :param is_own_proxy: that address is the owner's proxy, whose status 404 cannot be told from the app's
     :raises OSError: there was no response; also http.client.HTTPException
     """
     cookies: dict[str, str] = {}
@@ -65,7 +67,7 @@ def request(url: str, ingress: str = "") -> Answer:
             response = _get(url, ingress, cookies)
             location = response.getheader("Location")
             if response.status not in REDIRECTIONS or not location:
-                return _evaluate(response, ingress)
+                return _evaluate(response, is_ingress=bool(ingress) and not is_own_proxy)
             target = urljoin(url, location)
             if not _is_same_site(url, target, ingress):
                 return _evaluate_redirection(url, target, ingress)
@@ -131,10 +133,10 @@ def _is_same_site(url: str, target: str, ingress: str) -> bool:
     return (new.scheme, new.netloc) == (old.scheme, old.netloc)
 
 
-def _evaluate(response: http.client.HTTPResponse, ingress: str) -> Answer:
+def _evaluate(response: http.client.HTTPResponse, is_ingress: bool) -> Answer:
     status = response.status
     detail = f"status {status}"
-    if ingress and status == HTTPStatus.NOT_FOUND and not response.getheader(routes.ROUTED_HEADER):
+    if is_ingress and status == HTTPStatus.NOT_FOUND and not response.getheader(routes.ROUTED_HEADER):
         return Answer(False, "the ingress has no route for it")
     if status >= HTTPStatus.INTERNAL_SERVER_ERROR and status != HTTPStatus.NOT_IMPLEMENTED:
         return Answer(False, detail)
@@ -156,22 +158,43 @@ def _drain(channel: socket.socket) -> None:
             pass
 
 
-def probe(specs: Mapping[str, dict[str, Any]], ingress: str) -> dict[str, str]:
-    """Request the routes of services (name -> spec); return name -> "URL: problem", or "" if all of its routes work."""
+def answer_of(url: str, address: str, is_own_proxy: bool = False) -> Answer:
+    """Return the result of `request`, also if there is no response."""
+    try:
+        return request(url, address, is_own_proxy)
+    except (OSError, http.client.HTTPException) as error:
+        return Answer(False, str(error))
 
-    def problem(spec: dict[str, Any]) -> str:
+
+def probe(specs: Mapping[str, dict[str, Any]], proxies: Mapping[str, str], ingress: str) -> dict[str, str]:
+    """
+    Request the URLs of services. Return {service that has some: "URL: problem", or "" if all of them work}.
+
+    :param specs: by the services' names
+    :param proxies: {app that is the owner's proxy, and runs: its address}
+    :param ingress: its address, or ""
+    """
+
+    def answers(spec: dict[str, Any]) -> Iterator[tuple[str, Answer]]:
         address = (spec.get("Labels") or {}).get(routes.ADDRESS_LABEL)
-        for url in routes.urls(spec):
-            try:
-                answer = request(url, ingress)
-                if answer.is_rejected and address and str(urlsplit(url).hostname).endswith(".local"):
-                    answer = request(url, address)  # the name resolves to it, and the app's other ports are there
-            except (OSError, http.client.HTTPException) as error:
-                answer = Answer(False, str(error))
+        routed = routes.urls(spec) if ingress else []
+        for url in routed:
+            answer = answer_of(url, ingress)
+            if answer.is_rejected and address and str(urlsplit(url).hostname).endswith(".local"):
+                answer = answer_of(url, address)  # the name resolves to it, and the app's other ports are there
+            yield url, answer
+        for url, proxy in proxied.of_service(spec).items():
+            if proxy in proxies:
+                yield f"{url} (through {proxy})", answer_of(url, proxies[proxy], is_own_proxy=True)
+
+    def problem(spec: dict[str, Any]) -> str | None:
+        found = None
+        for url, answer in answers(spec):
             if not answer.works:
                 return f"{url}: {answer.detail}"
-        return ""
+            found = ""
+        return found
 
-    routed = {name: spec for name, spec in specs.items() if routes.urls(spec)}
     with ThreadPoolExecutor(8) as pool:
-        return dict(zip(routed, pool.map(problem, routed.values())))
+        problems = zip(specs, pool.map(problem, specs.values()))
+        return {name: text for name, text in problems if text is not None}

@@ -13,6 +13,8 @@ from omega.agent import api
 from omega.agent.board import Board
 from omega.agent.step import Diff, Step
 from omega.apps.model import naming
+from omega.apps.records import proxied
+from omega.apps.run.placement import NodeDetails
 from omega.system import constraints, dockerd, process, remote_placement, rfc3339, routes, service_data, swarm_conflicts
 from omega.system.constraints import constraints_of
 from omega.system.errors import Failure
@@ -27,7 +29,8 @@ MAINTENANCE_LABEL = "rpiomega.maintenance"  # of a node, with its own NodeID
 # The placement constraint of a service that waits for a node in maintenance (omega.cluster.swarm.maintenance: here).
 MAINTENANCE_CONSTRAINT = f"node.labels.{MAINTENANCE_LABEL}=="
 Url = Annotated[str, Matches(r"https?://[\w./-]+")]
-Probe = Callable[[dict[str, dict[str, Any]]], dict[str, str]]  # `omega.apps.run.urls.probe`, for an ingress
+# `omega.apps.run.urls.probe`, for an ingress
+Probe = Callable[[dict[str, dict[str, Any]], dict[str, str]], dict[str, str]]
 
 
 @dataclass(frozen=True)
@@ -58,7 +61,9 @@ class Service:
     :param needs_remote: whether a constraint on the label of remote nodes keeps it off the nodes at home
     :param hosts: its names in Traefik, and `urls` an address for each
     :param public: the names under which it answers the Internet
-    :param is_probed: its `urls` were requested; `silent` is then "URL: problem" if one of them does not work
+    :param proxied: {URL at the owner's own proxy: the app that is that proxy}
+    :param proxy_addresses: the address of each of those proxies that runs; only `read` sets it
+    :param is_probed: its URLs were requested; `silent` is then "URL: problem" if one of them does not work
     :param image: without its digest
     :param updated: the Unix time of the last change of its spec
     :param error_time: the Unix time of `error`
@@ -92,6 +97,8 @@ class Service:
     is_unscheduled: bool = False
     is_probed: bool = False
     pinned_node: str = ""
+    proxied: dict[Url, Name] = field(default_factory=dict)
+    proxy_addresses: dict[Name, str] = field(default_factory=dict)
 
     @property
     def answers(self) -> bool:
@@ -178,7 +185,14 @@ def read(board: Board, nodes: list[dict[str, Any]], probe: Probe | None = None) 
     entries = {naming.name_of(entry): entry for entry in found if not naming.is_sealed(entry["Spec"]["Name"])}
     services = {name: service(entry, tasks, nodes) for name, entry in entries.items()}
     running = {name: entry["Spec"] for name, entry in entries.items() if services[name].running}
-    problems = probe(running) if probe else {}
+    proxies: dict[str, str] = {}
+    for name, state in services.items():
+        running_proxies = [proxy for proxy in state.proxied.values() if proxy in running]
+        addresses = {proxy: _address(running[proxy], services[proxy], nodes) for proxy in running_proxies}
+        known = {proxy: address for proxy, address in addresses.items() if address}
+        services[name] = replace(state, proxy_addresses=known)
+        proxies |= known
+    problems = probe(running, proxies) if probe else {}
     for name in running.keys() & problems.keys():
         services[name] = replace(services[name], is_probed=True, silent=problems[name])
     return services
@@ -220,6 +234,7 @@ def service(entry: dict[str, Any], tasks: list[dict[str, Any]], nodes: list[dict
         needs_remote=remote_placement.requires_label(spec),
         hosts=routes.hosts(spec),
         urls=routes.urls(spec),
+        proxied=proxied.of_service(spec),
         public=sorted(routes.public_names(spec.get("Labels") or {})),
         image=(spec["TaskTemplate"].get("ContainerSpec") or {}).get("Image", "").partition("@")[0],
         updated=rfc3339.seconds(entry["UpdatedAt"]) if "UpdatedAt" in entry else 0.0,
@@ -231,6 +246,14 @@ def missing_from_swarm(deployments: Iterable[str], services: Mapping[str, Servic
     """Return the names of those apps and stacks that have none of these services, sorted."""
     in_swarm = {*services, *(service.stack for service in services.values())}
     return sorted(set(deployments) - in_swarm)
+
+
+def _address(spec: dict[str, Any], supervisor: Service, nodes: list[dict[str, Any]]) -> str:
+    """Return an app's own address, or that of its node, or "". Only the managers have a say in either."""
+    if not supervisor.app_services:
+        return ""
+    of_nodes = [NodeDetails.from_api(node).address for node in nodes if node["ID"] in supervisor.nodes]
+    return str(spec["Labels"].get(naming.ADDRESS_LABEL) or min(of_nodes, default=""))
 
 
 def _pinned_node(spec: dict[str, Any], nodes: list[dict[str, Any]]) -> str:

@@ -88,7 +88,7 @@ def read(board: Board, request: FactsRequest, engine: Engine) -> SwarmFacts:
         return replace(facts, swarm=replace(status, error=status.error or error), last_known=_last_known())
     nodes = [swarm_node(entry) for entry in entries]
     is_leader = any(node.leader and node.id == status.node_id for node in nodes)
-    probe = functools.partial(urls.probe, ingress=request.ingress) if is_leader and request.ingress else None
+    probe = functools.partial(urls.probe, ingress=request.ingress) if is_leader else None
     return replace(facts, nodes=nodes, deployed=service_states.read(board, entries, probe) or {})
 
 

@@ -52,11 +52,11 @@ class UrlProbes:
         self._probed_at = -PROBE_INTERVAL
         self._problems: dict[str, str] = {}
 
-    def problems(self, specs: dict[str, dict[str, Any]], ingress: str) -> dict[str, str]:
+    def problems(self, specs: dict[str, dict[str, Any]], proxies: dict[str, str], ingress: str) -> dict[str, str]:
         """Return a recent result of `urls.probe`, which may be that for other services."""
         now = time.monotonic()
         if now - self._probed_at >= PROBE_INTERVAL:
-            self._problems = urls.probe(specs, ingress)
+            self._problems = urls.probe(specs, proxies, ingress)
             self._probed_at = now
         return self._problems
 
@@ -159,7 +159,7 @@ def swarm(board: Board, settings: MonitoringSettings) -> Iterator[Sample]:
         if node.in_maintenance:
             yield "maintenance", {"maintenance_node": node.name}, 1
 
-    should_probe = settings.ingress and any(node.leader and node.name == settings.node for node in nodes)
+    should_probe = any(node.leader and node.name == settings.node for node in nodes)
     probe = functools.partial(_url_probes.problems, ingress=settings.ingress) if should_probe else None
     services = service_states.read(board, entries, probe)
     if services is None:

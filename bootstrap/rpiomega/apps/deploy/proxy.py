@@ -12,11 +12,12 @@ from typing import Any
 
 import click
 
+from omega.apps.records.proxied import ProxiedUrl
 from omega.apps.records.record_store import AppRecord, DeploymentRecord
 from omega.system import routes, small_files
-from rpiomega.apps.project import compose, ingress, names
+from rpiomega.apps.project import behind_proxy, compose, ingress, names
 from rpiomega.apps.project.compose import Project
-from rpiomega.apps.proxy import caddy, handover, recognition, traefik
+from rpiomega.apps.proxy import caddy, handover, recognition, served, traefik
 from rpiomega.apps.proxy.container import ProjectService, configs_of
 from rpiomega.apps.proxy.handover import Handover, Household
 from rpiomega.apps.proxy.known import TRAEFIK
@@ -143,6 +144,21 @@ def keeps_ports(project: Project) -> bool:
     """Return whether an app has the ports 80 and 443 at its address, as `settle` leaves a proxy that stays."""
     unnamed = filter(ingress.declines_name, project.services.values())
     return bool(project.address) and any(map(names.ingress_ports, unnamed))
+
+
+def proxied_urls(project: Project, deployed: Iterable[AppRecord]) -> tuple[list[ProxiedUrl], list[str]]:
+    """Return a project's URLs at the owner's proxy, and a note if its own proxy has some that no app lists."""
+    found = served.ServedUrls()
+    if any(map(recognition.program_of, project.services.values())):
+        containers = _containers(project)
+        found = served.find(Household(containers, proxies=recognition.find(containers)))
+    urls = behind_proxy.urls(project, {container.name: value for container, value in found.values.items()})
+    listed = {item.url for item in urls} | {item.url for record in deployed for item in record.proxied}
+    notes = []
+    if unlisted := [url for url in found.elsewhere if url not in listed]:
+        hint = f"if an app serves one, give it `{behind_proxy.KEY}` (`rpiomega help proxy its-host-names`)"
+        notes.append(f"nothing checks {', '.join(unlisted)}; {hint}")
+    return urls, notes
 
 
 def guard_logins(outcome: Outcome, recorded: Mapping[str, DeploymentRecord], domain: str) -> Outcome:

@@ -18,7 +18,7 @@ from omega.system import routes
 from rpiomega.apps import replication
 from rpiomega.apps.deploy import proxy
 from rpiomega.apps.deploy.build import Builds, ImageCopy, always_pulls
-from rpiomega.apps.project import address, app, compose, ingress, names, permissions, stack, url_variables
+from rpiomega.apps.project import address, app, behind_proxy, compose, ingress, names, permissions, stack, url_variables
 from rpiomega.apps.project.compose import OFF, Project
 from rpiomega.apps.project.redaction import private_values
 from rpiomega.errors import BadInput, Refused
@@ -287,12 +287,16 @@ def _app_record(
     version = replace(converted.version, replicate="" if mode == OFF else mode)
     if (request.original and request.original.is_on_node) or (previous and previous.version.is_beside_original):
         version = version.beside_original()
+    proxied, notes = proxy.proxied_urls(project, facts.apps.values())
+    if not request.original:  # an import adds the key to the other projects
+        converted.notes += notes
     return AppRecord(
         **vars(common),
         version=version,
         auto_update=wants_auto_update(request.update, project.update, previous),
         update_key=project.update,
         replaces_proxy=request.proxy == proxy.INGRESS,
+        proxied=proxied,
     )
 
 
@@ -353,6 +357,7 @@ def _problems(spec: Spec, facts: ClusterFacts) -> Iterator[str]:
     """Yield why a spec can run on no node."""
     project = spec.project
     yield from ingress.problems(project, facts.taken)
+    yield from behind_proxy.problems(project, isinstance(spec.record, StackRecord))
     yield from spec.builds.problems
     yield from spec.converted.problems
     if project.address:

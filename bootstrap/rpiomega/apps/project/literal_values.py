@@ -16,12 +16,14 @@ _OF_A_SERVICE = (
     "|secrets|security_opt|shm_size|stdin_open|stop_.*|sysctls|tmpfs|tty|ulimits|user|volumes|volumes_from|working_dir"
     "|build$|build/(context|dockerfile|target)|deploy/(?!labels).*|healthcheck/(?!test).*|logging/(driver|options/max-.*)"
     "|x-ingress$|x-ingress/(name|port|public|scheme|tls)|environment/(TZ|P?[UG]ID)|labels/rpiomega.backup"
+    "|x-behind-proxy$|x-behind-proxy/(app|urls)"
 )
 _PLAIN_PLACE = re.compile(
     rf"(name|version|include|x-address|x-replicate|x-update|(services/[^/]+|x-[^/]+)/({_OF_A_SERVICE})"
     r"|(configs|secrets)/[^/]+/(environment|file|name)|(networks|volumes)/[^/]+/(driver|ipam|name)"
     r"|volumes/[^/]+/driver_opts/(device|type))(/.*)?"
 )
+_BARE_URL = re.compile(r"https?://[a-z0-9.-]+/?")  # any other URL may have a login or a token
 _ASSIGNMENTS = ("annotations", "args", "environment", "labels")  # each entry of such a list is NAME or NAME=VALUE
 _ASSIGNMENT = re.compile(r"[^\s:=]+(=|$)")  # not the mistyped NAME:VALUE
 _NO_VALUE = re.compile(r"(?i)true|false|null|~|(\$[a-z_]\w*|\$\{\w+(:?-|:?\?[^}]*)?\})*")
@@ -37,7 +39,8 @@ def are_in(content: bytes) -> bool:
         return True
     for document in documents:
         for place, value in _scalars(document, []):
-            is_plain = _PLAIN_PLACE.fullmatch("/".join(place)) and "://" not in value  # a URL may have a login
+            is_proxied_name = "x-behind-proxy" in place and _BARE_URL.fullmatch(value)
+            is_plain = _PLAIN_PLACE.fullmatch("/".join(place)) and (is_proxied_name or "://" not in value)
             if not is_plain and not _NO_VALUE.fullmatch(value):
                 return True
     return bool(_DISABLED_SETTING.search(text))

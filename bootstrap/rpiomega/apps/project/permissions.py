@@ -63,7 +63,9 @@ _UPSTREAM_LABEL = re.compile(
     r"traefik\.\w+\.(service|middleware)s\.[^.]+\.(?!headers\.).*\.(url|address)", re.IGNORECASE
 )
 # With these labels, a container would pass for a part of another deployment.
-_RESERVED_LABEL = re.compile(r"rpiomega\.(address|app|supervisor|services)|com\.docker\.(compose|stack|swarm)\..*")
+_RESERVED_LABEL = re.compile(
+    r"rpiomega\.(address|app|proxied|supervisor|services)|com\.docker\.(compose|stack|swarm)\..*"
+)
 
 
 _HOST_NETWORK = Permission(

@@ -210,14 +210,17 @@ def _of_site(site: Directive) -> Iterator[Route]:
 
     hosts = []
     doubt = ""
+    scheme = "https"
     for address in " ".join([site.name, *site.arguments]).replace(",", " ").split():
         match = _ADDRESS.fullmatch(address)
         assert match  # every part is optional
         hosts.append(match["host"])
+        if address.startswith("http://") or match["port"] == "80":
+            scheme = "http"  # the site's other names redirect from there
         if match["path"] or match["port"] not in (None, "80", "443"):
             doubt = f"the proxy has a site for only {address}"
     for route in _of_block(tuple(filter(None, hosts)), site.block):
-        yield replace(route, is_partial=True).doubted(doubt) if doubt else route
+        yield replace(route, is_partial=True).doubted(doubt) if doubt else replace(route, scheme=scheme)
 
 
 def _of_block(hosts: tuple[str, ...], block: Sequence[Directive]) -> Iterator[Route]:

@@ -124,6 +124,10 @@ class ProjectService:
             return {80, 443}
         return {target for published, target in self.published.items() if published in (80, 443)}
 
+    def target_port(self, published: int) -> int:
+        """Return the port in the container that gets the requests to a TCP port of its machine, or 0."""
+        return published if self.is_on_host_network else self.published.get(published, 0)
+
     @property
     def web_address(self) -> str:
         """An address to which its port 80 or 443 is restricted, or ""."""

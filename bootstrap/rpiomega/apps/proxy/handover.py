@@ -107,7 +107,7 @@ def take_over(proxy: Proxy, household: Household) -> Handover:
             handover.set(container, ingress.LABELS_KEY, False)
 
     for route, problem in problems.items():
-        is_native = route.is_native and _target(route, proxy, household)[0] in native
+        is_native = route.is_native and target_of(route, proxy, household)[0] in native
         handover.outcomes.append(_serve(replace(route, is_native=is_native), problem, proxy, household, handover))
     for container in native & handover.unnamed.keys():  # its labels serve it, with its login
         del handover.unnamed[container]
@@ -123,7 +123,7 @@ def targets(proxy: Proxy, household: Household) -> dict[Route, tuple[ProjectServ
     """Return {a route that the ingress may take: its container and port}."""
     found = {}
     for route in proxy.routes:
-        container, port = _target(route, proxy, household)
+        container, port = target_of(route, proxy, household)
         if container and not container.unread and (route.is_native or not route.problem):
             found[route] = container, port
     return found
@@ -157,7 +157,7 @@ def _served_by_labels(proxy: Proxy, household: Household) -> set[ProjectService]
 
 def _serve(route: Route, problem: str, proxy: Proxy, household: Household, handover: Handover) -> Outcome:
     """Add a route's `x-ingress` to a plan, if it can have one."""
-    container, port = _target(route, proxy, household)
+    container, port = target_of(route, proxy, household)
     target = _describe_target(route, container, port)
     if container in handover.unnamed:
         problem = problem or "another route to this service has a login that the ingress lacks"
@@ -187,7 +187,7 @@ def _problem(route: Route, proxy: Proxy, household: Household, named: dict[str, 
     """Return why a route gets no `x-ingress`; otherwise "", and add it to {name: the route that has it}."""
     if route.problem:
         return route.problem
-    container, _ = _target(route, proxy, household)
+    container, _ = target_of(route, proxy, household)
     if not container:
         return "it leads to no service of these projects"
     if container.unread:
@@ -212,7 +212,7 @@ def _describe_target(route: Route, container: ProjectService | None, port: int) 
     return f"{name}:{port}" if port else name
 
 
-def _target(route: Route, proxy: Proxy, household: Household) -> tuple[ProjectService | None, int]:
+def target_of(route: Route, proxy: Proxy, household: Household) -> tuple[ProjectService | None, int]:
     """Return the container and its port to which a route certainly leads; else (None, 0)."""
     upstream = route.upstream
     if not upstream:

@@ -170,6 +170,7 @@ def _of_server(configuration: Configuration, server: list[Directive], groups: di
         return
 
     guard = _guard(configuration.proxy, plain.directives)
+    scheme = _scheme(configuration.proxy, server)
     error_pages = {("=", line.arguments[-1]) for line in named(server, "error_page")}
     for path, scope in scopes:
         if path in error_pages and not named(scope, "proxy_pass"):
@@ -178,7 +179,16 @@ def _of_server(configuration: Configuration, server: list[Directive], groups: di
         is_partial = path not in (("/",), ("^~", "/"))
         for upstream in _upstreams(scope, groups):
             route = Route(hosts, upstream, users, guard or missing, plain.obstacle, is_partial)
-            yield replace(route, paths=path_prefixes(path), is_private=plain.is_private)
+            yield replace(route, paths=path_prefixes(path), is_private=plain.is_private, scheme=scheme)
+
+
+def _scheme(proxy: ProjectService, server: list[Directive]) -> str:
+    """Return `Route.scheme` for a server."""
+    sockets = [line.arguments for line in named(server, "listen")] or [("80",)]
+    ports = {(address.rpartition(":")[2], "ssl" in options) for address, *options in sockets}
+    if (str(proxy.target_port(443)), True) in ports:
+        return "https"
+    return "http" if (str(proxy.target_port(80)), False) in ports else ""
 
 
 def _is_replaced_by_ingress(directive: Directive) -> bool:

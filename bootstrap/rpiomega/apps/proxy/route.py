@@ -61,6 +61,7 @@ class Route:
     :param doubt: why the proxy may not do what the other fields say, as a clause
     :param paths: the path prefixes that its rules name
     :param is_private: some of its paths admit only private addresses, as the ingress does until a route is public
+    :param scheme: http or https if it has the path / on port 80 or 443 of the machine; else ""
     """
 
     hosts: tuple[str, ...]
@@ -73,6 +74,7 @@ class Route:
     doubt: str = ""
     paths: tuple[str, ...] = field(default=(), compare=False)
     is_private: bool = False
+    scheme: str = field(default="", compare=False)
 
     def doubted(self, doubt: str) -> Route:
         """Return it with a `doubt`, unless that is "". The ingress then takes neither the route nor its labels."""
@@ -150,7 +152,13 @@ def _of_one_host(parts: list[Route]) -> Iterator[Route]:
     for upstream in upstreams:
         if not upstream and len(upstreams) > 1:
             continue
-        yield Route(parts[0].hosts, upstream, users, guard, obstacle, is_partial, is_native, doubt, paths, is_private)
+        route = Route(parts[0].hosts, upstream, users, guard, obstacle, is_partial, is_native, doubt, paths, is_private)
+        yield replace(route, scheme=_scheme_of(parts, upstream))
+
+
+def _scheme_of(parts: list[Route], upstream: Upstream | None) -> str:
+    """Return https if an upstream gets the path / by both schemes."""
+    return max((part.scheme for part in parts if part.upstream == upstream and not part.is_partial), default="")
 
 
 def _guard_of(parts: list[Route]) -> str:

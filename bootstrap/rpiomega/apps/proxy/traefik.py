@@ -103,6 +103,15 @@ class Installation:
         used = {self.entry_points.get(name, {}).get("address", "").removesuffix("/tcp") for name in names} - {""}
         return not used or bool(used & addresses)
 
+    def scheme(self, router: Options) -> str:
+        """Return `Route.scheme` for a router. An entry point's TLS applies to all of its routers."""
+        if not self.is_on_web_ports(router):
+            return ""
+        names = _items(router.get("entrypoints", "").lower()) or list(self.entry_points)
+        settings = [item for name in names for item in self.entry_points.get(name, {}).items()]
+        keys = [key.removeprefix("http.") for key, value in [*router.items(), *settings] if value != "false"]
+        return "https" if any(key.partition(".")[0] == "tls" for key in keys) else "http"
+
     def upstreams(self, reference: str) -> list[Upstream]:
         """Return the servers of the service NAME, from labels, or NAME@file; an unknown one if it is not defined."""
         name = reference.removesuffix("@file")
@@ -265,7 +274,7 @@ def _of_router(
     for reference, options in [*installation.middlewares_of_entry_points(router), *own]:
         route = _with_middleware(route, reference, options, installation.proxy)
     route = _with_restrictions(route, router, installation)
-    yield route
+    yield replace(route, scheme=installation.scheme(router))
     if installation.proxy and rule and not route.hosts and (route.is_protected or not upstream):
         yield unknown_routes("a router of the proxy may guard a part of every host name")
 

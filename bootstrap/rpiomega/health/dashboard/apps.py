@@ -42,6 +42,7 @@ class Tile:
     :param address: the app's own, if it has one
     :param forecast: when it will be back, while it is failing over
     :param last_failover: what a recent failover has lost, and how to get that
+    :param proxied: {URL at the owner's own proxy: that proxy's address, or "" while it is down}
     """
 
     name: str
@@ -55,6 +56,7 @@ class Tile:
     address: str = ""
     forecast: str = ""
     last_failover: str = ""
+    proxied: dict[str, str] = field(default_factory=dict)
 
     @property
     def severity(self) -> str:
@@ -83,7 +85,7 @@ def _tile(cluster: ClusterView, name: str) -> Tile:
     nodes = [app_node] if app_node else _node_names(cluster, parts)
     state = state_of(cluster, name)
     failover = replication.last_failover(cluster, name)
-    routed = [part for part in parts.values() if part.urls]
+    routed = [part for part in parts.values() if part.urls or part.proxy_addresses]
     return Tile(
         name,
         state,
@@ -96,7 +98,18 @@ def _tile(cluster: ClusterView, name: str) -> Tile:
         address=app.address,
         forecast=replication.forecast(cluster, name) if state is State.FAILING_OVER else "",
         last_failover=f"{failover.message}; {failover.hint}" if failover else "",
+        proxied=_proxied(cluster, parts),
     )
+
+
+def _proxied(cluster: ClusterView, parts: dict[str, Service]) -> dict[str, str]:
+    """Return `Tile.proxied`, without the URLs of a proxy that has been removed."""
+    found = {}
+    for part in parts.values():
+        for url, proxy in part.proxied.items():
+            if proxy in cluster.services:
+                found[url] = part.proxy_addresses.get(proxy, "")
+    return found
 
 
 def _all_survive(cluster: ClusterView, parts: dict[str, Service]) -> bool:

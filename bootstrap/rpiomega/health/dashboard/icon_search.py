@@ -1,6 +1,6 @@
 """Finds an app's own icon, as a browser does. The app is not trusted.
 
-Every request goes to the ingress, for one of the app's own names, and carries no credentials.
+Every request goes to the ingress or the owner's proxy, for one of the app's own names, and carries no credentials.
 """
 
 from __future__ import annotations

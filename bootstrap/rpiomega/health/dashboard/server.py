@@ -60,15 +60,18 @@ class LivePage:
 
         :return: "" if it has none, or if the last page had no such app that was up
         """
-        if not self._snapshot or not self._snapshot.cluster.site.ingress.address:
+        if not self._snapshot:
             return ""
         cluster = self._snapshot.cluster
+        searches = []
         for tile in apps.tiles(cluster):
-            urls = [url for url in tile.urls if urlsplit(url).netloc == host]
-            if urls and tile.is_up:
-                search = functools.partial(icon_search.find, min(urls), tile.urls, cluster.site.ingress.address)
-                return self._icons.get(host, search)
-        return ""
+            addresses = dict.fromkeys(tile.urls, cluster.site.ingress.address) | tile.proxied
+            url = min((url for url in addresses if urlsplit(url).netloc == host), default="")
+            if url and addresses[url] and tile.is_up:
+                own_urls = [other for other, address in addresses.items() if address == addresses[url]]
+                searches.append(functools.partial(icon_search.find, url, own_urls, addresses[url]))
+        # Apps in the subfolders of one name would all get the icon of the first.
+        return self._icons.get(host, searches[0]) if len(searches) == 1 else ""
 
 
 def create_app(

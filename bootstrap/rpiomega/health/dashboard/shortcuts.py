@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from urllib.parse import urlsplit
 
+from omega.apps.model.naming import host_name
 from rpiomega.health.dashboard.apps import Tile
 from rpiomega.health.site_outline import TileOutline
 from rpiomega.health.status.view import ClusterView
@@ -80,6 +81,8 @@ def _without_app(cluster: ClusterView, by_app: Mapping[str, list[Shortcut]]) -> 
 def of_tile(tile: Tile, domain: str, page_host: str) -> list[Shortcut]:
     """Return at least one shortcut. NAME.local and NAME.DOMAIN share one.
 
+    The URLs at the owner's own proxy replace the app's usual name, and any name with the same first label.
+
     :param domain: the site's, or ""
     :param page_host: the name under which the page was opened. A device that uses the domain may be unable to resolve
         .local names, as on a VPN, or to trust their certificate
@@ -89,6 +92,15 @@ def of_tile(tile: Tile, domain: str, page_host: str) -> list[Shortcut]:
     for url in sorted(tile.urls, key=lambda url: (not urlsplit(url).netloc.endswith(preferred), len(url))):
         name = urlsplit(url).netloc.removesuffix(f".{domain}").removesuffix(".local")
         urls.setdefault(name, url)
+    if tile.proxied:
+        urls.pop(host_name(tile.name), None)
+        urls |= {_label(url): url for url in sorted(tile.proxied, key=len, reverse=True)}  # the shortest stays
     if len(urls) > 1:
         return [Shortcut(name, url) for name, url in sorted(urls.items())]
     return [Shortcut(tile.name, next(iter(urls.values()), ""))]
+
+
+def _label(url: str) -> str:
+    """Return the first part of a URL's path, or else of its host name."""
+    parts = urlsplit(url)
+    return parts.path.strip("/").partition("/")[0].lower() or parts.netloc.removeprefix("www.").partition(".")[0]
