@@ -1,7 +1,7 @@
 """A site for the commands of apps, without a lab.
 
 Real: the commands, the agent, dockerd, Swarm, Compose and the supervisor. A node is a set of namespaces (`dockerds`)
-with its own /etc, /mnt, /root, /run, /srv, /usr/local and /var/lib.
+with its own /etc, /mnt, /root, /run, /srv, /usr/local, /var/lib and /var/spool, and without crontabs.
 
 Stand-ins: the program `ssh`, the registry (`tiny_registry`), Salt's functions and the backups (`app_stand_ins`).
 """
@@ -39,7 +39,9 @@ mount --bind -o ro {docker} usr/local/bin/docker
 mount --bind -o ro {compose} usr/local/lib/docker/cli-plugins/docker-compose
 mount -t tmpfs tmpfs etc  # in a container, this folder is on an overlay, which cannot be the upper layer of another
 mkdir etc/upper etc/work
+for path in /etc/cron*; do mknod "etc/upper/$(basename "$path")" c 0 0; done  # the overlay hides these
 mount -t overlay -o lowerdir=/etc,upperdir=etc/upper,workdir=etc/work overlay /etc
+[ ! -d /var/spool ] || mount -t tmpfs tmpfs /var/spool
 for folder in mnt root srv usr/local var/lib; do mount --rbind $folder /$folder; done
 mount --make-rshared /
 mkdir -p /etc/rpiomega

@@ -27,6 +27,7 @@ from rpiomega.remote.session import Session
     help="Import although this container, or the program that uses this path, stays on HOST.",
 )
 @click.option("--details", is_flag=True, help="Show each mount and note, in place of the summary of a long table.")
+@click.option("--keep-cron", is_flag=True, help="Leave the cron lines of HOST as they are, and make no jobs of them.")
 @proxy_option
 @options.timeout
 @options.connection(wait=10)

@@ -43,14 +43,13 @@ class Difference:
     planned: list[str] = field(repr=False)
 
 
-def compare(original: Original, model: Section, images: Mapping[str, Image] | None = None) -> list[Difference]:
+def compare(original: Original, model: Section) -> list[Difference]:
     """
     Return the settings in which the containers of a project's services differ from those that Compose would create.
 
     The sources of bind mounts count only for the system's paths, because an import takes all others as they run.
 
     :param model: as `Project.model`
-    :param images: {service: the image that it will get}; by default, the one that it runs
     """
     services = {f"container:{item.name}": f"service:{item.service}" for item in original.containers}
     found = []
@@ -61,7 +60,7 @@ def compare(original: Original, model: Section, images: Mapping[str, Image] | No
             found.append(Difference(name, COUNT, [container.name for container in containers], [str(count)]))
             continue
         for container in containers:
-            planned = _planned(service, model, (images or {}).get(name, container.runs))
+            planned = _planned(service, model, container.runs)
             running = dict(container.settings)
             _align_names(running, planned, container, service, original.name)
             _align_aliases(running, planned, container, service)

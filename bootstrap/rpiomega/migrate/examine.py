@@ -36,6 +36,7 @@ from rpiomega.apps.project.compose import Project
 from rpiomega.errors import BadInput, Refused
 from rpiomega.migrate import data, dependencies, fetch, findings, override, running_images, running_values
 from rpiomega.migrate.candidate import Candidate, OldHost
+from rpiomega.migrate.cron import CronImport, named_paths
 from rpiomega.migrate.destination import Destination
 from rpiomega.migrate.note import Note
 from rpiomega.migrate.proxy import ProxyImport
@@ -60,6 +61,7 @@ class ImportRequest:
     proxy: str = ""
     leave_behind: tuple[str, ...] = ()
     details: bool = False
+    keep_cron: bool = False
 
 
 class Examination:
@@ -77,6 +79,7 @@ class Examination:
         self._writers = dependencies.index_writers()
         self._load = Counter(map(cluster.placement.holder, cluster.placement.apps))  # apps on each node
         self.is_in_place = host.is_node and request.node in ("", host.name)
+        self.cron = CronImport(cluster, host, request.node, request.keep_cron)
         self.proxy_lines: list[str] = []  # after `find_groups`: what becomes of the owner's proxy
 
     def find_groups(self) -> list[Group]:
@@ -85,10 +88,12 @@ class Examination:
         wanted = set(self.request.projects) or {item.name for item in pending if _is_in_use(item)}
         # Elsewhere, a project that was not named comes along with those that need it.
         relevant = [item for item in pending if item.name in wanted or _is_in_use(item)]
-        self._writers = dependencies.index_writers(self._find_writers(relevant))
+        scheduled = [named_paths(self.cron.found, original) for original in relevant]
+        self._writers = dependencies.index_writers(self._find_writers(relevant), *scheduled)
         candidates = [self._read(original) for original in relevant]
         proxy = ProxyImport(self.cluster, self.host, self.request.proxy, self._deployed, self.is_in_place)
         candidates, self.proxy_lines = proxy.settle(candidates, self._read_others(relevant), wanted)
+        self.cron.add_jobs(candidates)
         for candidate in candidates:
             with _noting_problems(candidate):
                 self._write(candidate)

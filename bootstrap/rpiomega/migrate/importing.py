@@ -49,7 +49,7 @@ def import_projects(session: Session, request: ImportRequest) -> None:
         candidates = [candidate for group in groups for candidate in group]
         session.say(*_describe_others(examination, candidates))
         session.say(*table.lines(host, candidates, cluster.site, request.details))
-        session.say(*examination.proxy_lines)
+        session.say(*examination.proxy_lines, *examination.cron.lines(candidates))
 
         left = [candidate.name for candidate in candidates if candidate.problems]
         possible = [group for group in groups if not any(candidate.problems for candidate in group)]
@@ -222,6 +222,7 @@ def _finish(
     try:
         # First, because `rm` needs the record.
         plan_deploy(replace(facts, sources={}, removed=None, is_imported=True)).run(current)
+        examination.cron.comment_out(candidate.name)
         if candidate.is_resumed and handover and not facts.previous:
             version = facts.record.version
             importing.require_same_settings(cluster, node, candidate.name, compare)

@@ -22,6 +22,7 @@ from rpiomega.apps.deploy.spec import Spec
 from rpiomega.apps.project.compose import Project
 from rpiomega.migrate.candidate import Candidate, OldHost
 from rpiomega.migrate.findings import RECREATE
+from rpiomega.migrate.note import Note
 
 _IMAGE_ID = re.compile("sha256:[0-9a-f]{64}")
 
@@ -135,6 +136,7 @@ def notes(spec: Spec) -> Iterator[str]:
     assert spec.request.original
     for name, copy in spec.request.original.copies.items():
         size = units.size(copy.outline.size)
-        yield f"service {name}: its image ({size}) is copied from {copy.host}, and `update` will skip it"
+        text = f"service {name}: its image ({size}) is copied from {copy.host}, and `update` will skip it"
+        yield Note(text, f"the images of these services are copied from {copy.host}; `update` will skip them", [name])
     for name in spec.builds.specs:
         yield f"service {name} has no container, so its image is built from its Dockerfile"

@@ -47,6 +47,7 @@ def project_of(**service):
     [
         ("environment:\n      - PASSWORD:tulip", True),
         ("environment:\n      - PASSWORD tulip", True),
+        ("restart: always\nx-jobs:\n  memos-dump:\n    command: dump -ptulip", True),
         ("environment:\n      - PASSWORD=$123tulip", True),
         ("command:\n      - $OPTIONS\n      # - -ptulip", True),
         ("environment:\n      - PASSWORD=$Tulip_1\n      - OTHER\n      # ----- A well-known name -----", False),

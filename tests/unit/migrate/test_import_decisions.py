@@ -11,7 +11,7 @@ import pytest
 import yaml
 
 from omega.agent import rpc
-from omega.apps.migrate import originals, settings, survey
+from omega.apps.migrate import crontabs, originals, settings, survey
 from omega.apps.migrate.survey import HostFile, Mount, Original, OriginalContainer, PathFacts, Survey
 from omega.apps.model import exposure
 from omega.apps.records.record_store import AppRecord
@@ -460,6 +460,8 @@ def work_for(count, tmp_path, monkeypatch, network):
             return {path: PathFacts(path, "directory", free=10**12) for path in arguments[0]}
         if function is survey.find_writers:
             return dict.fromkeys((f"{path}.old" for path in arguments[0]), "Samba")
+        if function is crontabs.read_schedules:
+            return crontabs.HostSchedules()
         return {"read": Survey([]), "for_departure": SimpleNamespace(trees=[]), "read_all": []}[function.__name__]
 
     def preview(_, candidate):

@@ -60,11 +60,10 @@ class Mount:
 
 @dataclass(frozen=True)
 class Image:
-    """An image. Its `id` depends on the host's image store, and the digests of its `layers` do not."""
+    """An image. Its `id` depends on the host's image store."""
 
     id: str = ""
     architecture: str = ""
-    layers: list[str] = field(default_factory=list)
     settings: Settings = field(default_factory=dict, repr=False)
 
 
@@ -404,8 +403,7 @@ def _unsaved_paths(details: dict[str, Any]) -> list[str]:
 
 
 def _image(details: dict[str, Any]) -> Image:
-    layers = (details.get("RootFS") or {}).get("Layers") or []
-    return Image(details.get("Id", ""), details.get("Architecture", ""), layers, settings.flatten(details))
+    return Image(details.get("Id", ""), details.get("Architecture", ""), settings.flatten(details))
 
 
 def _digest(name: str, image: dict[str, Any]) -> str:

@@ -8,7 +8,7 @@ from typing import Any
 
 import yaml
 
-# The places that have names, paths and numbers. An extension such as x-defaults counts as a service.
+# The places that have names, paths and numbers. An extension such as x-defaults counts as a service, but not x-jobs.
 _OF_A_SERVICE = (
     "cap_.*|cgroup.*|configs|container_name|cpu.*|depends_on|device.*|dns.*|domainname|env_file|expose|extends"
     "|external_links|extra_hosts|group_add|hostname|image|init|ipc|label_file|links|mac_address|mem.*|network_mode"
@@ -19,7 +19,7 @@ _OF_A_SERVICE = (
     "|x-behind-proxy$|x-behind-proxy/(app|urls)"
 )
 _PLAIN_PLACE = re.compile(
-    rf"(name|version|include|x-address|x-replicate|x-update|(services/[^/]+|x-[^/]+)/({_OF_A_SERVICE})"
+    rf"(name|version|include|x-address|x-replicate|x-update|(services/[^/]+|x-(?!jobs/)[^/]+)/({_OF_A_SERVICE})"
     r"|(configs|secrets)/[^/]+/(environment|file|name)|(networks|volumes)/[^/]+/(driver|ipam|name)"
     r"|volumes/[^/]+/driver_opts/(device|type))(/.*)?"
 )
