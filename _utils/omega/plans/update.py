@@ -14,8 +14,9 @@ from datetime import datetime
 from typing import Generic, TypeVar
 
 from omega.apps.data.model import DataPlan
-from omega.apps.images import images, imported, registry_errors
+from omega.apps.images import images, registry_errors
 from omega.apps.images.images import ImageFacts
+from omega.apps.model import image_names
 from omega.apps.records import history
 from omega.apps.records.record_store import AppRecord, DeploymentRecord, StackRecord
 from omega.apps.run import control, release
@@ -197,7 +198,7 @@ def plan_update(facts: UpdateFacts[DeploymentRecord], options: UpdateOptions) ->
         plan.follow_up.append(ReportUnavailable(list(facts.unavailable)))
     if facts.has_new_logins and isinstance(old, AppRecord):
         plan.operations.append(StoreLogins(old))
-    copied = [service for service, entry in old.services.items() if imported.is_imported(entry["image"])]
+    copied = [service for service, entry in old.services.items() if image_names.is_imported(entry["image"])]
     for service in copied:
         plan.notes.append(f"{name}: skipping {service}, whose image was copied (`rpiomega help import images`)")
     if not facts.newer:

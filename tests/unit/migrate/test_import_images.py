@@ -6,7 +6,7 @@ import tarfile
 
 import pytest
 
-from omega.apps.images import imported
+from omega.apps.images import imported, registry_errors
 from omega.apps.migrate.survey import Image, Original, OriginalContainer
 from omega.system.errors import Failure, Refused
 from rpiomega.apps.deploy.build import Builds
@@ -103,3 +103,9 @@ def test_a_manager_gets_the_layers_of_an_archive_and_none_of_its_names():
 def test_an_invalid_archive_is_refused(content):
     with pytest.raises(Failure, match="invalid"):
         retagged(content)
+
+
+@pytest.mark.parametrize(("tag", "step"), [("0123456789ab", "rpiomega deploy"), ("imported-a-b", "help import images")])
+def test_the_hint_for_a_lost_image_says_to_deploy_only_if_that_builds_it(tag, step):
+    problem = registry_errors.RegistryProblem(registry_errors.OTHER, "manifest unknown")
+    assert step in problem.failure(f"192.0.2.1:5490/shop/web:{tag}@sha256:{'a' * 64}", "pi1").hint

@@ -21,7 +21,7 @@ from typing import IO, Any
 
 from omega.apps.images import image_space
 from omega.apps.images.remote_image import RemoteImage
-from omega.apps.model import image_names, naming
+from omega.apps.model import built_images, image_names, naming
 from omega.system import dockerd, local_api, process
 from omega.system.errors import Failure
 
@@ -32,7 +32,6 @@ SPACE_INTERVAL = 0.5  # seconds between two checks of the free space
 CHUNK = 1 << 20  # bytes
 MAX_MEMBERS = 1000  # an image has at most 127 layers, and each has up to four
 MAX_MANIFEST = 100_000  # bytes
-_PREFIX = "imported-"
 _MANIFEST = "manifest.json"
 _CONTENT = re.compile(r"blobs/sha256/[0-9a-f]{64}|[0-9a-f]{64}(\.json|/layer\.tar)")
 _REPEATED_LAYER = re.compile(r"\.\./[0-9a-f]{64}/layer\.tar")  # a link, before Docker 25
@@ -40,17 +39,12 @@ _REPEATED_LAYER = re.compile(r"\.\./[0-9a-f]{64}/layer\.tar")  # a link, before 
 
 def tag_prefix(service: dict[str, Any]) -> str:
     """Return how the tag of a service's copied image begins. It stands for the `image` that the project names."""
-    return f"{_PREFIX}{naming.digest(service.get('image', ''))}-"
-
-
-def is_imported(image: str) -> bool:
-    """Return whether an import has copied an image."""
-    return image_names.is_built(image) and image_names.split_tag(image)[1].startswith(_PREFIX)
+    return f"{built_images.IMPORTED}{naming.digest(service.get('image', ''))}-"
 
 
 def is_copy_for(image: str, service: dict[str, Any]) -> bool:
     """Return whether an import has copied an image for a service, which has not named another `image` since."""
-    return is_imported(image) and image_names.split_tag(image)[1].startswith(tag_prefix(service))
+    return image_names.is_built(image) and image_names.split_tag(image)[1].startswith(tag_prefix(service))
 
 
 def send(image_id: str, sink: int) -> None:

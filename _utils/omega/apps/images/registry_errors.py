@@ -99,6 +99,10 @@ _TEXTS = {
     OTHER: ("Docker cannot get it", "see `journalctl -u docker` on {node}"),
 }
 BUILT_HINT = "the master's registry is unreachable or has lost this image: run `rpiomega apply`, then `rpiomega deploy`"
+IMPORTED_HINT = (
+    "the master's registry is unreachable or has lost this image, which an import has copied: run `rpiomega apply`;"
+    " if it is lost, replace it (`rpiomega help import images`)"
+)
 
 
 @dataclass(frozen=True)
@@ -112,7 +116,7 @@ class RegistryProblem:
         """Return the error for the owner. `node`: the one that has asked the registry."""
         cause, hint = _TEXTS.get(self.kind, _TEXTS[OTHER])  # a worker may send any kind
         if image_names.is_built(image) and self.kind not in (DISK_FULL, CLOCK, NO_PLATFORM):
-            hint = BUILT_HINT
+            hint = IMPORTED_HINT if image_names.is_imported(image) else BUILT_HINT
         names = {"registry": image_names.registry(image), "node": node}
         message = f"image {image.partition('@')[0]}: {cause.format(**names)} ({self.detail})"
         return Refused(self.kind, message, hint.format(**names))

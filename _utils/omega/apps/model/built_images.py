@@ -6,4 +6,5 @@ STORAGE = "/var/lib/rpiomega-registry"
 PUSH_CONFIG = "/etc/rpiomega/registry"  # on managers: the Docker CLI's configuration directory with the push login
 ENABLED = "registry.enabled"  # in layout.SECRETS: exists since the cluster's first build
 LABEL = "rpiomega.built"  # on every built image
+IMPORTED = "imported-"  # begins the tag of an image that `rpiomega import` has copied
 MISSING = "the master's registry lacks its built images"  # in the warning of a stack's state

@@ -46,6 +46,11 @@ def is_built(image: str) -> bool:
     return bool(re.fullmatch(rf"[\d.]+:{built_images.PORTS['pull']}", registry(image)))
 
 
+def is_imported(image: str) -> bool:
+    """Return whether an import has copied an image to that registry."""
+    return is_built(image) and split_tag(image)[1].startswith(built_images.IMPORTED)
+
+
 def _split_registry(image: str) -> tuple[str, str]:
     first, slash, path = image.partition("/")
     if first == f"index.{DOCKER_HUB}":
