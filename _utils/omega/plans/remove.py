@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 
 from omega.apps.data import storage
-from omega.apps.model import naming, ownership
+from omega.apps.model import image_names, naming, ownership
 from omega.apps.model.version import AppVersion
 from omega.apps.run import placement, release
 from omega.plans.base import Operation, Plan
@@ -88,7 +88,10 @@ def _require_unshared(app: str, neighbours: list[AppVersion]) -> None:
 
 
 def _warnings(version: AppVersion, neighbours: list[AppVersion], with_data: bool) -> Iterator[str]:
-    """Yield the libraries that go with the app's folder, and the host paths that lose their protection."""
+    """Yield the images and libraries that go with the app's data, and the host paths that lose their protection."""
+    for name, service in version.services.items():
+        if with_data and image_names.is_imported(service.get("image", "")):
+            yield f"warning: the image of {name}, which an import has copied, is DELETED from the master's registry"
     remaining = ownership.all_claims(neighbours)
     for claim in ownership.claims_of(version):
         owner = ownership.owner_of(claim.path, remaining)

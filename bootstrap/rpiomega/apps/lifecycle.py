@@ -124,7 +124,7 @@ def remove(session: Session, name: str, timeout: int, with_data: bool) -> None:
             plan.notes.append(f"to run it under plain Compose, first: rpiomega export {name} [HOST:]FOLDER")
         if cluster.execute(plan):
             listing.forget(session, name)
-            collect_images(session, name, {})
+            collect_images(session, name, {}, with_imported=with_data)
 
 
 def _removal_facts(cluster: SshCluster, name: str, with_data: bool) -> RemovalFacts:

@@ -152,8 +152,8 @@ def test_collection_keeps_the_running_the_previous_and_newer_images(tmp_path, mo
             (manifests / folder / "link").touch()
             os.utime(manifests / folder / "link", (time, time))
 
-    def collect(**deployed):
-        step = CollectImages("shop", deployed).on(board)
+    def collect(with_imported=False, **deployed):
+        step = CollectImages("shop", deployed, with_imported).on(board)
         step.apply()
         step.verify()
         assert set(os.listdir(manifests / "tags")) == set(os.listdir(manifests / "revisions/sha256"))
@@ -169,7 +169,9 @@ def test_collection_keeps_the_running_the_previous_and_newer_images(tmp_path, mo
         push(tag, datetime.datetime.now().timestamp())
         remaining = collect(web=tag)
     assert remaining == {"three", "four", "five", "six"}
-    assert collect() == set()
+    push("imported-a-b", 1)
+    assert collect() == {"imported-a-b"}
+    assert collect(with_imported=True) == set()
 
 
 def test_enabling_the_registry_leaves_only_private_files_in_the_secrets_folder(tmp_path):

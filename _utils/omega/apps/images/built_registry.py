@@ -60,12 +60,14 @@ class CollectImages(Step[None]):
     """Deletes a stack's images, except for each service's last two, and those that a checkpoint may need.
 
     :param deployed: service -> the tag that is now running; empty for a stack that was removed
+    :param with_imported: also delete the images that an import has copied, which may have no other copy
     """
 
     step_name = "images"
 
     stack: str
     deployed: dict[str, str]
+    with_imported: bool = False
 
     def check(self) -> Diff:
         diff = Diff([f"delete image {self.stack}/{tag.parents[2].name}:{tag.name}" for tag in self._expired()])
@@ -111,6 +113,8 @@ class CollectImages(Step[None]):
         history = self._history()
         expired = []
         for tag in sorted(Path(self.board.path(REPOSITORIES), self.stack).glob("*/_manifests/tags/*")):
+            if tag.name.startswith(built_images.IMPORTED) and not self.with_imported:
+                continue
             kept = history.get(tag.parents[2].name, [])
             # A tag that was pushed after the deployed one belongs to a deployment that is still running.
             is_newer = bool(kept) and _pushed(tag) > _pushed(tag.with_name(kept[0]))

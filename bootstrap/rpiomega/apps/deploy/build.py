@@ -371,9 +371,9 @@ def choose_builder(session: Session, target: str = "") -> tuple[str, Node, str]:
     raise Refused("no_builder", cause, "rpiomega status")
 
 
-def collect_images(session: Session, stack: str, deployed: dict[str, str]) -> None:
+def collect_images(session: Session, stack: str, deployed: dict[str, str], with_imported: bool = False) -> None:
     """Run the step `CollectImages`. A failure is only a warning, because the stack itself is not affected."""
     try:
-        session.master().step(CollectImages(context.repository(stack, "").rstrip("/"), deployed))
+        session.master().step(CollectImages(context.repository(stack, "").rstrip("/"), deployed, with_imported))
     except NodeError as error:
         session.warn(f"warning: the old images of {stack} were not deleted: {error.message}")
