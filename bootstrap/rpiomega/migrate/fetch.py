@@ -280,7 +280,7 @@ def _fetch_project(mirror: Mirror, original: Original) -> tuple[ProjectFiles, Pr
         with contextlib.suppress(BadInput):  # a service that nobody starts may lack its env file
             complete = fetched.load_from_mirror(profiles=["*"])
     fetched.written = [mirror.origin_of(source) or source for source, writes in complete.bind_mounts if writes]
-    if created - project.services.keys():
+    if created - project.started_services:
         fetched.profiles = _profiles_of(created, complete)
         project = fetched.load_from_mirror()
     return fetched, project

@@ -93,7 +93,7 @@ def _state_problems(original: Original, project: Project) -> Iterator[str]:
 def _notes(original: Original, project: Project) -> Iterator[str]:
     """Yield what the app will do otherwise than its original, wherever it runs."""
     active = {container.service for container in original.containers if container.is_active}
-    if original.is_active and (idle := sorted(project.services.keys() - active)):
+    if original.is_active and (idle := sorted(project.started_services - active)):
         topic = "these services do not run now, and will be started"
         yield Note(f"{topic}: {', '.join(idle)}", topic, idle)
     if not original.is_active and not original.handover:

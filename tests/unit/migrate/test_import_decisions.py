@@ -492,3 +492,20 @@ def work_for(count, tmp_path, monkeypatch, network):
 @pytest.mark.parametrize("network", ["", "proxy"])
 def test_the_work_grows_in_step_with_the_number_of_projects(tmp_path, monkeypatch, network):
     assert work_for(300, tmp_path, monkeypatch, network) < 6 * work_for(60, tmp_path, monkeypatch, network)
+
+
+def test_a_service_that_only_a_job_runs_is_not_said_to_start():
+    candidate = Candidate(Original("shop", FOLDER, [], [], [container()]))
+    findings.add(candidate, project_of(web={}, idle={}, dump={"x-on-demand": True}))
+    assert [note for note in candidate.notes if "will be started" in note] == [
+        "these services do not run now, and will be started: idle"
+    ]
+
+
+def test_a_running_service_keeps_its_profile_although_a_job_also_runs_it(host, tmp_path):
+    services = {"web": {"image": "web", "profiles": ["extra"]}, "db": {"image": "db"}}
+    document = {"services": services, "x-jobs": {"tidy": {"schedule": "@daily", "run": "web"}}}
+    host.write(f"{FOLDER}/compose.yaml", yaml.safe_dump(document))
+    original = Original("shop", FOLDER, [f"{FOLDER}/compose.yaml"], [], [container()])
+    files, project = fetch.fetch_project(fetch.Mirror(host, "old", tmp_path / "mirror"), original)
+    assert (files.profiles, project.started_services) == (["extra"], {"db", "web"})

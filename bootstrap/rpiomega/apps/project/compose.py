@@ -116,6 +116,11 @@ class Project:
         return ", ".join(map(str, self.files))
 
     @property
+    def started_services(self) -> set[str]:
+        """The names of the `services`, without those that only jobs run."""
+        return {name for name, service in self.services.items() if not service.get(ON_DEMAND)}
+
+    @property
     def bind_mounts(self) -> list[tuple[str, bool]]:
         """(source, whether it is writable) of each bind mount, and of each volume that binds a directory."""
         return list(mounts.sources(self.model))
