@@ -86,6 +86,9 @@ class Examination:
         """Return the projects to import, in the order of their import. Those of a group change over together."""
         pending = [original for original in self.host.survey.projects if not self.is_imported(original)]
         wanted = set(self.request.projects) or {item.name for item in pending if _is_in_use(item)}
+        wanted &= {item.name for item in pending}
+        if not wanted:  # nothing may ask about the proxy again, or refuse it
+            return []
         # Elsewhere, a project that was not named comes along with those that need it.
         relevant = [item for item in pending if item.name in wanted or _is_in_use(item)]
         scheduled = [named_paths(self.cron.found, original) for original in relevant]

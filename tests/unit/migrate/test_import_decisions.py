@@ -509,3 +509,12 @@ def test_a_running_service_keeps_its_profile_although_a_job_also_runs_it(host, t
     original = Original("shop", FOLDER, [f"{FOLDER}/compose.yaml"], [], [container()])
     files, project = fetch.fetch_project(fetch.Mirror(host, "old", tmp_path / "mirror"), original)
     assert (files.profiles, project.started_services) == (["extra"], {"db", "web"})
+
+
+@pytest.mark.parametrize("named", [(), ("shop",)])
+def test_a_finished_home_is_not_examined_again(named):
+    """The fake has no cluster, so it can neither read a file nor settle a proxy."""
+    host = OldHost("old", Survey([Original("shop", FOLDER, [], [], [container(state="exited")])]), is_node=False)
+    request = ImportRequest("old", named, proxy="ingress")
+    examination = SimpleNamespace(host=host, request=request, is_imported=lambda _: True)
+    assert Examination.find_groups(examination) == []
