@@ -10,6 +10,7 @@ lived_in_projects/ has the owner's files, except for the secrets, and lived_in_i
 import base64
 import hashlib
 import json
+import shlex
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -25,6 +26,9 @@ SOURCES = Path(__file__).resolve().with_name("lived_in_projects")
 FOLDER = "/home/pi/docker"
 # In the order in which they can start.
 PROJECTS = ("blog", "gitea", "mqtt", "logger", "uploads", "gallery", "proxy")
+# No file says what these run. They start before the others, because nginx needs the wiki.
+UNTIDY = ("shop", "scans", "recipes", "wiki")
+SCANNED = f"{FOLDER}/scans/consume"
 START_TIMEOUT = 180  # seconds
 
 INSTALL_DOCKER = """
@@ -38,13 +42,13 @@ echo '{daemon}' > /etc/docker/daemon.json
 apt="apt-get -qq -o DPkg::Lock::Timeout=120 -o DPkg::Options::=--force-unsafe-io"
 apt="$apt -o Acquire::http::Proxy={apt_proxy} -o Acquire::http::Proxy::{vendor}=DIRECT"
 $apt update
-$apt install -y --no-install-recommends docker-ce docker-ce-cli containerd.io docker-compose-plugin
+$apt install -y --no-install-recommends docker-ce docker-ce-cli containerd.io docker-compose-plugin cron
 usermod -aG docker pi
 systemctl enable --now docker
 """
 FURNISH = f"""
 cd {FOLDER}
-mkdir -p media/2019/empty mqtt/data proxy/certs /srv/gitea
+mkdir -p media/2019/empty mqtt/data proxy/certs shop/data scans/consume /srv/gitea
 head -c 20M /dev/urandom > 'media/2019/Holiday in Köln.mp4'
 echo private > media/2019/diary.txt
 ln -s 2019 media/latest
@@ -57,6 +61,71 @@ chmod 2775 media/2019
 chown 1001:100 media/2019/diary.txt
 chown 1883:1883 mqtt/config/passwd mqtt/data
 docker network create proxy
+"""
+# With the defaults of its file, the shop would be open to the network, run as root, and have a known password.
+START_SHOP = f"""
+install -d /opt/secrets
+install -o pi -m 600 /dev/null /opt/secrets/shop.env
+echo API_TOKEN={PASSWORDS["shop_token"]} > /opt/secrets/shop.env
+cd {FOLDER}/shop
+export SHOP_ADDRESS=127.0.0.1 SHOP_USER=1000:1000 SHOP_PASSWORD={PASSWORDS["shop"]}
+runuser -u pi -- docker compose up --detach --quiet-pull
+"""
+# Every minute stands in for every night. Only a job of rpiomega has that variable.
+NIGHTLY = "* * * * * docker exec shop sh -c 'echo $(date -Iseconds) $RPIOMEGA_JOB >> /data/runs'"
+# The weekly line is not due during a test. A board that is a container may be unable to set the login's user ID.
+START_CRON = f"""
+sed -i /pam_loginuid/d /etc/pam.d/cron
+weekly="0 4 * * $(date -d '3 days' +%w) cd {FOLDER}/shop && docker compose up -d"
+printf '%s\\n' {shlex.quote(NIGHTLY)} "$weekly" | crontab -u pi -
+systemctl enable --now cron
+"""
+START_SCANS = f"""
+build() {{
+    docker run --name build python:3-slim sh -c "echo $1 > /release"
+    docker commit build scans:latest
+    docker rm build
+}}
+build first
+cd {FOLDER}/scans
+runuser -u pi -- docker compose up --detach
+build second
+"""
+# It keeps its file open, and adds a line at each SCAN_A_PAGE.
+START_SCANNER = f"""
+cat > /etc/systemd/system/scanner.service <<'END'
+[Service]
+User=pi
+ExecStart=/bin/sh -c 'exec 3>> {SCANNED}/pages; trap "echo page >&3" USR1; while true; do sleep 1; done'
+[Install]
+WantedBy=multi-user.target
+END
+systemctl enable --now scanner
+"""
+SCAN_A_PAGE = "systemctl kill --kill-whom=main --signal=USR1 scanner"
+# Portainer has such a path only in its own container.
+START_RECIPES = """
+mkdir -p /data/compose/7
+cat > /data/compose/7/docker-compose.yml <<'END'
+services:
+  recipes:
+    image: python:3-slim
+    command: python -B -m http.server --directory /pages 8000
+    init: true
+    restart: unless-stopped
+    ports: ["8061:8000"]
+    volumes: ["pages:/pages"]
+volumes:
+  pages:
+END
+docker compose --project-name recipes --file /data/compose/7/docker-compose.yml up --detach
+rm -r /data/compose
+docker exec recipes-recipes-1 sh -c 'echo Pancakes > /pages/index.html'
+"""
+START_WIKI = """
+docker run --detach --name wiki --init --restart unless-stopped --network proxy --volume wiki_pages:/pages \\
+    python:3-slim python -B -m http.server --directory /pages 8000
+docker exec wiki sh -c 'echo Family wiki > /pages/index.html'
 """
 # Without this, WordPress takes one comment in 15 seconds, and hides it until it is approved.
 WELCOME_COMMENTS = """<?php
@@ -131,6 +200,8 @@ def move_in(lab, node):
     files = {f"docker/{path}": text.encode() for path, text in owners_files().items()}
     pi.find(engine.connect(), lab, node).put_archive("/home/pi", image.archive(files, mode=0o644))
     run(lab, node, FURNISH)
+    for script in (START_SHOP, START_CRON, START_SCANS, START_SCANNER, START_RECIPES, START_WIKI):
+        run(lab, node, script)
     for project in PROJECTS:
         compose_up(lab, node, f"{FOLDER}/{project}")
     try:
@@ -177,16 +248,20 @@ def _put_into_wordpress(lab, node, path, text):
 
 
 def describe(lab, node):
-    """Return a board's containers, and the end of the logs of the projects' containers, for a failed test."""
+    """Return a board's containers, the end of the projects' logs, and its schedules, for a failed test."""
     script = """
     docker ps --all --format '{{.Names}}  {{.Status}}  {{.Ports}}'
     for name in $(docker ps --all --filter label=com.docker.compose.project --format '{{.Names}}'); do
         echo "--- $name"
         docker logs --tail 6 $name 2>&1 | cut -c -240
     done
+    echo "--- schedules"
+    crontab -l -u pi
+    systemctl list-timers --all --no-legend 'rpiomega-job@*'
+    journalctl --lines 12 --unit cron --unit scanner --unit 'rpiomega-job@*' | cut -c -240
     """
     try:
-        return f"===== {node}\n{run(lab, node, script, check=False)}"
+        return f"===== {node}\n{run(lab, node, f'set +e{script}', check=False)}"
     except engine.LabError as error:
         return f"===== {node}: {error}"
 

@@ -20,6 +20,10 @@ SERVICES = {
     "uploads": "uploads",
     "gallery": "gallery",
     "nginx": "proxy",
+    "shop": "shop",
+    "scans": "scans",
+    "recipes": "recipes",
+    "wiki": "wiki",
 }
 
 
@@ -100,15 +104,41 @@ class Container:
     def run(self, lab, script):
         return lived_in.run(lab, self.node, f"docker exec {self.id} sh -c {shlex.quote(script)}")
 
+    def read(self, lab, path):
+        """Return the text of a file in the container. Unlike `run`, this works while a backup pauses it."""
+        return lived_in.run(lab, self.node, f"cat /proc/{self.pid}/root{path}")
+
+    def inspect(self, lab):
+        return json.loads(lived_in.run(lab, self.node, f"docker inspect {self.id}"))[0]
+
+
+@dataclasses.dataclass
+class NightlyRun:
+    """A run of `lived_in.NIGHTLY`. `is_job`: rpiomega has started it, and not cron."""
+
+    time: float
+    is_job: bool
+
+    @property
+    def minute(self):
+        return int(self.time // 60)
+
+
+def nightly_runs(lab, shop):
+    """Return the runs that the shop's container has recorded, oldest first."""
+    lines = [line.partition(" ") for line in shop.read(lab, "/data/runs").splitlines()]
+    return [NightlyRun(datetime.datetime.fromisoformat(moment).timestamp(), bool(job)) for moment, _, job in lines]
+
 
 def containers(lab, node):
     """Return a board's containers of SERVICES, also the stopped ones. One that does not run has the PID 0."""
-    script = "docker ps -aq --filter label=com.docker.compose.service | xargs -r docker inspect"
+    listing = "docker ps -aq --filter label=com.docker.compose.service; docker ps -aq --filter name=^wiki"
+    script = f"({listing}) | sort -u | xargs -r docker inspect"
     found = []
     for details in json.loads(lived_in.run(lab, node, script) or "[]"):
-        labels = details["Config"]["Labels"]
+        labels = details["Config"]["Labels"] or {}
         state = details["State"]
-        service = labels["com.docker.compose.service"]
+        service = labels.get("com.docker.compose.service", "wiki")  # its original is from `docker run`
         times = [_seconds(state["StartedAt"]), _seconds(state["FinishedAt"])]
         sources = sorted(mount["Source"] for mount in details["Mounts"])
         if service in SERVICES:

@@ -15,7 +15,8 @@ import uuid
 
 from lived_in_projects.logger import mqtt_logger as mqtt
 
-PASSWORDS = {name: f"pw-{name}-7Kq2xW" for name in ("db", "db_root", "blog", "gitea", "mqtt", "photos")}
+ACCOUNTS = ("db", "db_root", "blog", "gitea", "mqtt", "photos", "shop", "shop_token")
+PASSWORDS = {name: f"pw-{name}-7Kq2xW" for name in ACCOUNTS}
 CONNECT_TIMEOUT = 0.7  # seconds; a board that is off costs each write this much
 ANSWER_TIMEOUT = 20  # seconds
 PAUSE = 1.0  # seconds between the writes to one app
@@ -116,15 +117,13 @@ class Uploads(WebApp):
 
 
 class Photos:
-    """Only reads: the gallery, through the owner's proxy or the ingress, with the login."""
+    """Only reads: the gallery, through the owner's proxy, with the login."""
 
     login = basic_login("family", PASSWORDS["photos"])
 
     def write(self, address, token):
-        for name in ("photos.home.test", "photos.local"):
-            if "2019/" in fetch(address, 443, "GET", "/", {"Host": name} | self.login)[1]:
-                return
-        raise ConnectionError("the gallery does not have the photos")
+        if "2019/" not in fetch(address, 443, "GET", "/", {"Host": "photos.home.test"} | self.login)[1]:
+            raise ConnectionError("the gallery does not have the photos")
 
 
 class Broker:
@@ -140,6 +139,47 @@ class Broker:
 
 
 CLIENTS = {"blog": Blog(), "gitea": Gitea(), "mqtt": Broker(), "uploads": Uploads(), "gallery": Photos()}
+# The proxy's names -> a path, and a text of that page.
+PAGES = {
+    "photos.home.test": ("/", "2019/"),
+    "blog.home.test": ("/?rest_route=/wp/v2/posts", "Our year 2024"),
+    "git.home.test": ("/api/v1/repos/owner/notes", "owner/notes"),
+    "wiki.home.test": ("/", "Family wiki"),
+}
+RECIPES_PORT = 8061
+SHOP_PORT = 8060  # only on 127.0.0.1
+
+
+def get(address, port, name, path="/", login=None):
+    """Return the status and the text of a page; 0 and the error if there is no answer."""
+    try:
+        return fetch(address, port, "GET", path, {"Host": name} | (login or {}))
+    except FAILURES as error:
+        return 0, repr(error)
+
+
+def broken_bookmarks(address):
+    """Return a line for each of the old host's names and ports that does not work at an address as it did there."""
+    problems = []
+    pages = [(port, name, *page) for name, page in PAGES.items() for port in (80, 443)]
+    for port, name, path, expected in [*pages, (RECIPES_PORT, address, "/", "Pancakes")]:
+        status, text = get(address, port, name, path, Photos.login if name == "photos.home.test" else None)
+        if expected not in text:
+            problems.append(f"{name}:{port}: status {status}: {' '.join(text.split())[:120]}")
+    for app, client in CLIENTS.items():
+        try:
+            client.write(address, new_token())
+        except FAILURES as error:
+            problems.append(f"{app}: {error!r}")
+    if get(address, 443, "photos.home.test")[0] != 401:
+        problems.append("the proxy does not ask for the photos' login")
+    if get(address, SHOP_PORT, address)[0]:
+        problems.append("the shop is open to the network")
+    return problems
+
+
+def new_token():
+    return f"write-{uuid.uuid4().hex[:12]}"
 
 
 @dataclasses.dataclass
@@ -180,7 +220,7 @@ class Writer(threading.Thread):
 
     def write_once(self):
         for address in self.addresses:
-            token = f"write-{uuid.uuid4().hex[:12]}"
+            token = new_token()
             try:
                 CLIENTS[self.app].write(address, token)
             except FAILURES as error:
