@@ -145,8 +145,13 @@ def named_paths(found: HostSchedules, original: Original) -> dict[str, str]:
         directories = [path for path in entry.mentions.directories if path != original.folder]
         for path in (*entry.mentions.paths, *directories):
             if within(path, original.folder) and not entry.job_of:
-                paths.setdefault(path, f"the {'timer' if entry.kind == TIMER else 'cron job'} {label(entry)}")
+                paths.setdefault(path, phrase_for(entry))
     return paths
+
+
+def phrase_for(entry: Entry) -> str:
+    """Return a name for an entry that says what it is."""
+    return f"the {'timer' if entry.kind == TIMER else 'cron job'} {label(entry)}"
 
 
 def _add_job(candidate: Candidate, job: Job) -> str:

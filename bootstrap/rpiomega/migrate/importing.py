@@ -143,9 +143,10 @@ def _import_all(examination: Examination, groups: Sequence[Group]) -> list[str]:
         session.say("", f"imported: {', '.join(done)}; the originals stay on {host}, stopped (`rpiomega help import`)")
         session.say(f"before you delete any of their data: rpiomega import {examination.request.host} --check")
     if done and not examination.host.is_node:
-        imported = [item for group in groups for item in group if item.name in done]
-        versions = [item.record.version for item in imported if item.record]
-        nodes = {item.name: item.node for item in imported}
+        earlier = [item.name for item in examination.host.survey.projects if examination.is_imported(item)]
+        records = examination.cluster.read_app_records()
+        nodes = {name: records[name].node for name in (*earlier, *done) if name in records}
+        versions = [records[name].version for name in nodes]
         session.say(*takeover.describe(session.site, host, examination.host.address, versions, nodes))
     return failed
 

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 
-from omega.apps.migrate import original_data, originals, standalone
+from omega.apps.migrate import crontabs, original_data, originals, standalone, survey
 from omega.apps.migrate.original_data import CopiedPath
 from omega.apps.migrate.originals import Handover
 from omega.apps.migrate.survey import Original
@@ -13,7 +14,7 @@ from omega.apps.run import control
 from omega.plans.cluster import Cluster
 from omega.system.service_data import is_system_path, within
 from rpiomega.errors import BadInput, ChecksFailed
-from rpiomega.migrate import importing
+from rpiomega.migrate import cron, importing
 from rpiomega.migrate.examine import ImportRequest
 from rpiomega.output.report import aligned
 from rpiomega.remote.session import Session
@@ -44,6 +45,7 @@ def check_originals(session: Session, request: ImportRequest) -> None:
                 rows.append((name, "all", f"KEEP: {obstacles[name]}"))
                 continue
             copied = cluster.call(host.name, original_data.check_copied, name, replaced)
+            copied = with_users(copied, _find_users(cluster, host.name, [item.path for item in copied]))
             rows += [(name, *verdict) for verdict in verdicts(records[name], copied, surveyed.get(name))]
     if not rows:
         session.say(f"{host.name} has no data left that an import has copied")
@@ -67,6 +69,24 @@ def _obstacle(cluster: Cluster, name: str, record: Handover, original: Original 
     if not app or not is_ready or app.problem or app.phase:
         return f"the app does not run; see `rpiomega ps {name}`"
     return ""
+
+
+def _find_users(cluster: Cluster, host: str, paths: list[str]) -> dict[str, str]:
+    """Return {path of the host: the share, process, cron job or timer that uses it}, at least for some paths."""
+    users = dict(cluster.query(host, survey.find_writers, paths))
+    for entry in cluster.call(host, crontabs.read_schedules, paths).entries:
+        if not entry.job_of:
+            users |= dict.fromkeys((*entry.mentions.paths, *entry.mentions.directories), cron.phrase_for(entry))
+    return users
+
+
+def with_users(copied: Sequence[CopiedPath], users: Mapping[str, str]) -> list[CopiedPath]:
+    """Return the paths, with an objection to each that contains one of the `users`' paths."""
+    checked = []
+    for item in copied:
+        user = next((user for path, user in users.items() if within(path, item.path)), "")
+        checked.append(replace(item, objection=f"{user} uses it") if user and not item.objection else item)
+    return checked
 
 
 def verdicts(record: Handover, copied: Sequence[CopiedPath], original: Original | None) -> Iterator[tuple[str, str]]:

@@ -16,7 +16,7 @@ from test_import_decisions import Host, container, sources
 
 from omega.agent import rpc
 from omega.apps.data import file_servers
-from omega.apps.migrate import originals, survey
+from omega.apps.migrate import crontabs, originals, survey
 from omega.apps.migrate.survey import Mount, Original, OriginalContainer, PathFacts, Survey
 from omega.apps.model import exposure
 from omega.apps.model.permissions import ROOT
@@ -71,6 +71,7 @@ class Home:
             facts = PathFacts("/", "directory", size=10**6, free=10**12)
             return {path: replace(facts, real=self.links.get(path, path)) for path in arguments[0]}
         answers = {
+            crontabs.read_schedules: crontabs.HostSchedules(),
             survey.find_writers: self.writers,
             survey.read_app_sources: self.app_sources,
             survey.read: Survey([]),

@@ -229,3 +229,10 @@ def test_only_what_the_record_names_as_copied_is_called_safe():
 
     ((_, verdict),) = original_check.verdicts(originals.Handover(originals.FINISHED, "pi1"), [], original)
     assert "unknown" in verdict
+
+
+def test_a_copied_path_that_a_share_or_a_cron_job_names_is_not_safe_to_delete():
+    copied = [CopiedPath(f"/srv/shop/{name}") for name in ("db", "scans", "certs")]
+    users = {"/srv/shop/scans": "Samba", "/srv/shop/certs/key.pem": "the cron job", "/srv/shop/db2": "NFS"}
+    objections = [item.objection for item in original_check.with_users(copied, users)]
+    assert objections == ["", "Samba uses it", "the cron job uses it"]
