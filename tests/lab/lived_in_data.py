@@ -132,7 +132,7 @@ def nightly_runs(lab, shop):
 
 def containers(lab, node):
     """Return a board's containers of SERVICES, also the stopped ones. One that does not run has the PID 0."""
-    listing = "docker ps -aq --filter label=com.docker.compose.service; docker ps -aq --filter name=^wiki"
+    listing = "docker ps -aq --filter label=com.docker.compose.service; docker ps -aq --filter 'name=^wiki($|[.])'"
     script = f"({listing}) | sort -u | xargs -r docker inspect"
     found = []
     for details in json.loads(lived_in.run(lab, node, script) or "[]"):
