@@ -12,7 +12,7 @@ from pathlib import Path
 from omega.apps.migrate import originals, standalone, survey
 from omega.apps.model import naming, permissions
 from omega.apps.run import release
-from omega.plans import importing
+from omega.plans import importing, proxy_check
 from omega.plans.deploy import DeployFacts, Upload, plan_deploy
 from omega.plans.importing import AGAIN, Comparison, ImportedApp
 from omega.system.errors import Failure
@@ -53,10 +53,14 @@ def import_projects(session: Session, request: ImportRequest) -> None:
 
         left = [candidate.name for candidate in candidates if candidate.problems]
         possible = [group for group in groups if not any(candidate.problems for candidate in group)]
+        problems = []
         if possible and _confirm(session, host, request, possible):
             left += _import_all(examination, possible)
+            problems = list(_check_host_names(session, [item for item in candidates if item.is_finished]))
     if left:
-        session.warn(f"not imported: {', '.join(left)}")
+        problems.append(f"not imported: {', '.join(left)}")
+    if problems:
+        session.warn(*problems)
         raise ChecksFailed
 
 
@@ -149,6 +153,17 @@ def _import_all(examination: Examination, groups: Sequence[Group]) -> list[str]:
         versions = [records[name].version for name in nodes]
         session.say(*takeover.describe(session.site, host, examination.host.address, versions, nodes))
     return failed
+
+
+def _check_host_names(session: Session, imported: Sequence[Candidate]) -> Iterator[str]:
+    """Yield an error for each app whose names at a kept proxy fail. The proxy may have been the last to arrive."""
+    cluster = SshCluster(session)
+    for candidate in imported:
+        if candidate.record and candidate.record.proxied:
+            try:
+                proxy_check.check_started(cluster, candidate.record)
+            except Refused as error:
+                yield f"error: {candidate.name} was imported, but {error}"
 
 
 def _import_group(examination: Examination, group: Group) -> None:

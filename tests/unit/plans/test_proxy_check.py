@@ -1,6 +1,7 @@
 """The URLs at the owner's own proxy after a change of an app. The cluster and its nginx are simulated."""
 
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 from simulated_apps import ADDRESSES, APP, NEW, OLD, TIMEOUT, SimulatedCluster, record_of, version_of
@@ -14,6 +15,7 @@ from omega.plans import approval, endpoints, proxy_check
 from omega.plans.update import UpdateOptions, gather_app, plan_update
 from omega.system import process
 from omega.system.errors import Refused
+from rpiomega.migrate import importing
 
 URL = "https://shop.example.org"
 PROXIED = [ProxiedUrl(URL, "web", "front")]
@@ -131,3 +133,13 @@ def test_only_the_container_with_the_web_port_is_reloaded(monkeypatch, code, err
     assert own_proxy.reload_proxy("front") == Reload(True, error)
     containers.pop()
     assert own_proxy.reload_proxy("front") == Reload(False)
+
+
+@pytest.mark.parametrize("works", [True, False])
+def test_an_import_ends_with_a_request_of_the_names(monkeypatch, works):
+    cluster = BehindNginx()
+    cluster.loaded = {}
+    cluster.reload = Reload(True, "" if works else "host not found in upstream")
+    monkeypatch.setattr(importing, "SshCluster", lambda _session: cluster)
+    errors = list(importing._check_host_names(None, [SimpleNamespace(name=APP, record=cluster.record)]))
+    assert [URL in error for error in errors] == ([] if works else [True])
