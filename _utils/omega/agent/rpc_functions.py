@@ -44,6 +44,7 @@ FUNCTIONS = (
     "omega.apps.migrate.arrival.create_volume",
     "omega.apps.migrate.arrival.directory_of",
     "omega.apps.migrate.arrival.install",
+    "omega.apps.migrate.arrival.note_original",
     "omega.apps.migrate.arrival.remove_containers",
     "omega.apps.migrate.arrival.withdraw",
     "omega.apps.migrate.crontabs.comment_out",

@@ -20,6 +20,7 @@ from rpiomega.remote.session import Session
 @click.option("--allow", multiple=True, metavar="PERMISSION", help="With --yes: allow what the table lists, or `all`.")
 @click.option("--with-registry-auth", is_flag=True, help="Pull with root's `docker login` of the manager.")
 @click.option("--check", is_flag=True, help="Import nothing: say which data of the originals is safe to delete.")
+@click.option("--undo", is_flag=True, help="After `rpiomega rm`: start the originals of these projects again.")
 @click.option(
     "--leave-behind",
     multiple=True,
@@ -34,7 +35,7 @@ from rpiomega.remote.session import Session
 @options.dry_run
 @options.yes
 @options.pass_session
-def import_projects(session: Session, node: str | None, check: bool, **given: Any) -> None:
+def import_projects(session: Session, node: str | None, check: bool, undo: bool, **given: Any) -> None:
     """Bring the Compose projects of a Docker host into the cluster.
 
     HOST may be a node. A PROJECT may also be a container from `docker run`; default: those that run. Shows one table,
@@ -47,5 +48,7 @@ def import_projects(session: Session, node: str | None, check: bool, **given: An
     request = ImportRequest(node=session.select_one(node) if node else "", **given)
     if check:
         original_check.check_originals(session, request)
+    elif undo:
+        original_check.start_originals(session, request)
     else:
         importing.import_projects(session, request)

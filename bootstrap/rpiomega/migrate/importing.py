@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from omega.apps.migrate import originals, standalone, survey
+from omega.apps.migrate import arrival, originals, standalone, survey
 from omega.apps.model import naming, permissions
 from omega.apps.run import release
 from omega.plans import importing, proxy_check
@@ -236,7 +236,9 @@ def _finish(
     handover = candidate.original.handover
     assert candidate.project
     try:
-        # First, because `rm` needs the record.
+        if journal := cluster.query(examination.host.name, originals.read_all).get(candidate.name):
+            cluster.call(node, arrival.note_original, candidate.name, journal.stopped_at)
+        # Before the checks, because `rm` needs the record.
         plan_deploy(replace(facts, sources={}, removed=None, is_imported=True)).run(current)
         examination.cron.comment_out(candidate.name)
         if candidate.is_resumed and handover and not facts.previous:

@@ -1,7 +1,8 @@
-"""`rpiomega import --check`: says which old volumes and folders of imported projects are safe to delete."""
+"""`rpiomega import --check` and `--undo`: which data of the originals is safe to delete, and the way back to them."""
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 
@@ -13,7 +14,8 @@ from omega.apps.model.state import FINISHED, RUNNING
 from omega.apps.run import control
 from omega.plans.cluster import Cluster
 from omega.system.service_data import is_system_path, within
-from rpiomega.errors import BadInput, ChecksFailed
+from rpiomega.apps import lock
+from rpiomega.errors import BadInput, ChecksFailed, Refused
 from rpiomega.migrate import cron, importing
 from rpiomega.migrate.examine import ImportRequest
 from rpiomega.output.report import aligned
@@ -33,9 +35,7 @@ def check_originals(session: Session, request: ImportRequest) -> None:
     session.require_swarm()
     with importing.connected(session, request) as (cluster, host):
         records = cluster.query(host.name, originals.read_all)
-        names = [name if name in records else standalone.project_name(name) for name in request.projects]
-        if unknown := [name for name in names if name not in records]:
-            raise BadInput(f"{', '.join(unknown)} was not imported from {host.name}", "name no project, to check all")
+        names = _imported_names(host.name, records, request.projects)
         surveyed = {original.name: original for original in host.survey.projects}
         obstacles = {name: _obstacle(cluster, name, record, surveyed.get(name)) for name, record in records.items()}
         replaced = [name for name, obstacle in obstacles.items() if not obstacle]
@@ -55,6 +55,41 @@ def check_originals(session: Session, request: ImportRequest) -> None:
         raise ChecksFailed
 
 
+def _imported_names(host: str, records: Mapping[str, Handover], given: Sequence[str]) -> list[str]:
+    names = [name if name in records else standalone.project_name(name) for name in given]
+    if unknown := [name for name in names if name not in records]:
+        imported = f"it has the originals of {', '.join(records)}" if records else "it has no originals"
+        raise BadInput(f"{', '.join(unknown)} was not imported from {host}", imported)
+    return names
+
+
+def start_originals(session: Session, request: ImportRequest) -> None:
+    """Start the very containers that an import has stopped, with their names and restart policies.
+
+    :raises BadInput: no project is named, or one was not imported from this host
+    :raises Refused: ``still_imported``: the cluster may run its app; ``no_original``
+    """
+    if not request.projects:
+        raise BadInput("--undo needs the projects", f"name them: rpiomega import {request.host} PROJECT --undo")
+    session.require_swarm()
+    with importing.connected(session, request) as (cluster, host), contextlib.ExitStack() as locks:
+        records = cluster.query(host.name, originals.read_all)
+        names = _imported_names(host.name, records, request.projects)
+        for name in sorted(set(names)):
+            locks.enter_context(lock.hold(session, name, request.timeout))
+            if records[name].phase != originals.FINISHED:
+                raise Refused("still_imported", f"the import of {name} has not finished", "repeat it without --undo")
+            if cluster.read_record(name) or name in cluster.placement.apps:
+                raise Refused("still_imported", f"the cluster still has the app {name}", f"first: rpiomega rm {name}")
+            if name not in (original.name for original in host.survey.projects):
+                hint = f"create them again from its files, with the values in apps/{name}/compose.import.yaml"
+                raise Refused("no_original", f"{host.name} no longer has the containers of {name}", hint)
+        if not session.dry_run:
+            cluster.call(host.name, originals.resume, names)
+    verb = "would start" if session.dry_run else "started"
+    session.say(f"{verb} {', '.join(names)} on {host.name} again; to enable their cron lines, see {importing.GO_BACK}")
+
+
 def _obstacle(cluster: Cluster, name: str, record: Handover, original: Original | None) -> str:
     """Return why the app has not replaced a project; or ""."""
     if original and original.is_active:
@@ -68,6 +103,8 @@ def _obstacle(cluster: Cluster, name: str, record: Handover, original: Original 
     is_ready = app and app.services and all(item.state in (RUNNING, FINISHED) for item in app.services.values())
     if not app or not is_ready or app.problem or app.phase:
         return f"the app does not run; see `rpiomega ps {name}`"
+    if app.imported != record.stopped_at:
+        return "the app's data does not come from this import"
     return ""
 
 

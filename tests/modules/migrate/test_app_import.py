@@ -207,10 +207,17 @@ def test_on_its_own_node_the_original_stays_whole_and_can_run_again(site):
     site.rpiomega("logs", "shop")
 
     before = shop.logs()
+    assert "rpiomega rm shop" in shop.bring_in("--undo", code=1).stderr
+    original = site.master.docker.inspect_container("shop-web-1.before-rpiomega")["Id"]
     site.rpiomega("rm", "shop", "--volumes", "--yes")
     assert "safe to delete" not in shop.bring_in("--check", code=1).stdout
-    site.master.run(f"cd {shop.folder}; WORD=again docker compose up --detach --force-recreate")
-    site.wait("a write of the original", lambda: "again" in shop.logs()["/data"])
+    site.rpiomega("deploy", *files, "--allow", "all", "--yes")  # the same name, with empty volumes
+    assert "does not come from this import" in shop.bring_in("--check", code=1).stdout
+    site.rpiomega("rm", "shop", "--volumes", "--yes")
+
+    shop.bring_in("--undo")
+    assert site.master.docker.inspect_container("shop-web-1")["Id"] == original
+    site.wait("a write of the original", lambda: len(shop.logs()["/data"]) > len(before["/data"]))
     assert all(shop.logs()[path].startswith(log) for path, log in before.items())
 
 

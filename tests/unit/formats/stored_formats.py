@@ -489,7 +489,7 @@ class DataState(Stored):
     def write(self):
         Path(self.file).parent.mkdir(parents=True, exist_ok=True)
         changes = {"sent": {"nginx.conf": "f00d"}, "finished": {"migrate": "beef"}, "stopped": ["cron"]}
-        runtime.App("blog").update_data_state(version=VERSION_ID, deployed=NOW, **changes)
+        runtime.App("blog").update_data_state(version=VERSION_ID, deployed=NOW, imported=1800000000 * 10**9, **changes)
         runtime.App("blog").record_job("cleanup", JobResult(JOB_FAILED, NOW, NOW + 3, "exit code 1"))
 
     def check(self):

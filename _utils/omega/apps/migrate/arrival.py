@@ -90,3 +90,8 @@ def withdraw(version: AppVersion, trees: list[Tree]) -> list[str]:
     app = App(version.name)
     with app.locked():
         return departure.remove_keeping_data(app, version, trees, IMPORTED, writer="")
+
+
+def note_original(name: str, stopped_at: int) -> None:
+    """Record `DataState.imported`, which tells this app's data from that of a later app of its name."""
+    App(name).update_data_state(imported=stopped_at)

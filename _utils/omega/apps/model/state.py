@@ -77,6 +77,7 @@ class AppState:
     :param moving_to: the target of an unfinished move from this node
     :param is_assigned: it belongs on this node, as far as the node knows; see `omega.apps.run.assignment`
     :param jobs: the last result of each scheduled job
+    :param imported: as in `DataState`
     """
 
     version: str = ""
@@ -95,6 +96,7 @@ class AppState:
     is_replicated: bool = False
     is_assigned: bool = False
     jobs: dict[Name, JobResult] = field(default_factory=dict)
+    imported: int = 0
 
     def service(self, name: str) -> ServiceState:
         """Return the state of a service; DOWN if the node has not reported it."""
@@ -136,6 +138,7 @@ class DataState:
     :param deployed: the Unix time of the last deployment or update
     :param system_files: the `AppVersion.system_paths` that were a file, socket or device at the last start
     :param jobs: the last run of each scheduled job
+    :param imported: the `Handover.stopped_at` of the original from which this data descends, or 0
     """
 
     version: str = ""
@@ -145,6 +148,7 @@ class DataState:
     deployed: float = 0.0
     system_files: list[str] = field(default_factory=list)
     jobs: dict[str, JobResult] = field(default_factory=dict)
+    imported: int = 0
 
     @property
     def is_damaged(self) -> bool:

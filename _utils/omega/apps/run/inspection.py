@@ -67,18 +67,20 @@ def _state_without_data(app: App, version: AppVersion) -> AppState:
 
 def _full_state(app: App, version: AppVersion) -> AppState:
     found = app.containers()
+    data = app.data_state()
     result = AppState(
         version.id,
         _with_host_ports(version, app.service_states(version, found), found),
         is_busy=app.is_locked() or any(item["State"] == "paused" for item in found),
         release=_release(version),
-        deployed=app.data_state().deployed,
+        deployed=data.deployed,
         phase=journal.phase(app.name),
         is_outdated=tag_history.is_outdated(version),
         address=version.address,
         is_replicated=bool(version.replicate),
         is_assigned=assignment.is_remembered(app.name),
         jobs=jobs.results(app, version),
+        imported=data.imported,
     )
     entry = journal.read(app.name)
     if entry and (unusable := journal.unusable_data(app.name)):
