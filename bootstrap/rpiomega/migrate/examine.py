@@ -91,8 +91,7 @@ class Examination:
             return []
         # Elsewhere, a project that was not named comes along with those that need it.
         relevant = [item for item in pending if item.name in wanted or _is_in_use(item)]
-        scheduled = [named_paths(self.cron.found, original) for original in relevant]
-        self._writers = dependencies.index_writers(self._find_writers(relevant), *scheduled)
+        self._writers = self._index_writers(relevant)
         candidates = [self._read(original) for original in relevant]
         proxy = ProxyImport(self.cluster, self.host, self.request.proxy, self._deployed, self.is_in_place)
         candidates, self.proxy_lines = proxy.settle(candidates, self._read_others(relevant), wanted)
@@ -100,7 +99,10 @@ class Examination:
         for candidate in candidates:
             with _noting_problems(candidate):
                 self._write(candidate)
+        return self._placed_groups(candidates, wanted)
 
+    def _placed_groups(self, candidates: list[Candidate], wanted: Collection[str]) -> list[Group]:
+        """Return the groups with a `wanted` project, each with its node. That of a proxy comes last."""
         found = [group for group in self._partition(candidates) if any(item.name in wanted for item in group)]
         found.sort(key=lambda group: any(candidate.is_proxy for candidate in group))
         staying = self._staying_containers(candidates)
@@ -120,6 +122,10 @@ class Examination:
         return phase == originals.FINISHED or (phase == originals.HANDED_OVER and is_listed)
 
     # -- what the projects depend on -----------------------------------------------------------------------
+
+    def _index_writers(self, projects: Collection[Original]) -> dependencies.Writers:
+        scheduled = [named_paths(self.cron.found, original) for original in projects]
+        return dependencies.index_writers(self._find_writers(projects), *scheduled)
 
     def _find_writers(self, projects: Collection[Original]) -> dict[str, str]:
         """Return {path of the old host: the file server or process that uses it}."""

@@ -139,7 +139,7 @@ def test_a_dry_run_adds_no_pull_and_neither_does_an_update_without_a_new_image(s
     app.host.run(UPDATE_CHECK)
     assert pulls[app.name] == 2
 
-    app.publish("b")
+    app.publish("b", Labels={"app": app.name})  # as in the fixture: the node has the plain one from another test
     app.host.run(UPDATE_CHECK)
     app.command("update", "--dry-run")
     app.command("update")
