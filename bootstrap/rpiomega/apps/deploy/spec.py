@@ -345,7 +345,7 @@ def _forced_builds(
     if request.build:
         return list(project.services)
     others = {name: service for name, service in project.services.items() if name not in copied}
-    if request.original:  # a registry's image of that name may be a stranger's
+    if request.original:  # a registry's image of that name may be an unrelated one
         return list(others)
     if request.pull or not previous:
         return []
