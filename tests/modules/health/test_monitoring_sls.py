@@ -103,7 +103,7 @@ def test_targets_follow_the_site_and_a_worker_cannot_report_for_the_cluster(comp
         ("pi2", "worker", "10.0.0.2:19100"),
         ("vps", "worker", "172.16.0.9:19100"),
     }
-    reference = (formula_minion.ROOT / "docs/reference/metrics.md").read_text().split("## From managers")
+    reference = (formula_minion.ROOT / "docs/how-to/monitoring.md").read_text().split("## From managers")
     of_nodes, of_cluster = (set(re.findall(r"`((?:node|rpiomega)_\w+)`", part)) for part in reference)
     candidates = of_nodes | of_cluster | {"up", "ALERTS"}
     kept = {

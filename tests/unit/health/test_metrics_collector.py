@@ -44,7 +44,7 @@ def board(tmp_path, monkeypatch):
 def metrics(board, node="a", **settings):
     """Return {series without the prefix: value}. Every metric must be in the reference."""
     text, _ = collector.collect(board, MonitoringSettings(node, output="", **settings))
-    documented = (ROOT / "docs/reference/metrics.md").read_text()
+    documented = (ROOT / "docs/how-to/monitoring.md").read_text()
     assert [name for name in re.findall(r"^\w+", text, re.MULTILINE) if f"`{name}`" not in documented] == []
     samples = (line.split(" ") for line in text.splitlines())
     return {series.removeprefix("rpiomega_").removesuffix("{}"): float(value) for series, value in samples}
