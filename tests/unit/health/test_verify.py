@@ -1,4 +1,4 @@
-"""`rpiomega verify`: its report, and the table of checks in the docs."""
+"""`rpiomega verify`: its report, and its list of checks."""
 
 import json
 import os
@@ -26,7 +26,6 @@ from rpiomega.health.verify.suite import test_docker as engine
 from tests.lab.verify_breaks import BREAKS
 
 ROOT = pathlib.Path(__file__).resolve().parents[3]
-DOCS = ROOT / "docs/reference/verify.md"
 EXAMPLES = sorted((ROOT / "examples").glob("site-*.sls"))
 PARTIAL = {
     "consul": {"snapshots": {"keep": 3}},
@@ -109,17 +108,13 @@ def test_json_marks_an_unreachable_or_broken_node_as_not_ok(results):
     assert NodeResult([check("skipped")]).ok is False
 
 
-def test_the_docs_have_the_table_of_all_checks():
+def test_the_list_has_each_check_once():
     listed = CliRunner().invoke(cli.main, ["verify", "--list"])
     assert listed.exit_code == 0, listed.output
     table = listed.output.strip()
     assert table.count("\n") > 20
     rows = table.splitlines()
     assert len(set(rows)) == len(rows)
-    begin, _, rest = DOCS.read_text().partition("<!-- rpiomega verify --list -->\n")
-    assert rest.partition("<!-- end -->")[0].strip() == table, (
-        "put what `rpiomega verify --list` prints in docs/reference/verify.md"
-    )
 
 
 def test_a_node_that_cannot_be_reached_is_failed_with_cause_and_hint(tmp_path):

@@ -11,10 +11,12 @@ import commands
 import installed
 import pytest
 import yaml
+from click.testing import CliRunner
 from packaging.requirements import Requirement
 
 from omega.board.formula import formula_tree
 from rpiomega import __version__, manual, revision
+from rpiomega.commands import cli
 from rpiomega.remote import agent
 
 ROOT = installed.ROOT
@@ -137,7 +139,8 @@ def test_the_lab_is_refused_with_a_hint(rpiomega):
 
 
 def test_an_installed_rpiomega_lists_the_same_checks_as_a_checkout(rpiomega, folder):
-    assert run(rpiomega, "verify", "--list", cwd=folder).strip() in (ROOT / "docs/reference/verify.md").read_text()
+    of_checkout = CliRunner().invoke(cli.main, ["verify", "--list"]).stdout
+    assert run(rpiomega, "verify", "--list", cwd=folder).strip() == of_checkout.strip()
 
 
 def test_an_installed_rpiomega_reads_the_site_over_the_formulas_defaults(python, folder):

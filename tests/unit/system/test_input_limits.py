@@ -111,7 +111,7 @@ def test_the_limits_themselves_are_accepted(loader):
 
 
 def test_the_reference_has_each_limit():
-    page = (Path(__file__).parents[3] / "docs/reference/input-limits.md").read_text()
+    page = (Path(__file__).parents[3] / "docs/reference/commands.md").read_text().partition("## Input limits")[2]
     for name, limit in vars(input_limits).items():
         if name.startswith("MAX_"):
             assert (f" {limit >> 20} MiB" if name.endswith("SIZE") else f" {limit} ") in page, name
