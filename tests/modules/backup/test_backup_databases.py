@@ -1,4 +1,4 @@
-"""docs/how-to/backup-databases.md with the real databases: dumped, destroyed, restored, and checked by a drill."""
+"""docs/how-to/backup.md with the real databases: dumped, destroyed, restored, and checked by a drill."""
 
 import pathlib
 import re
@@ -20,7 +20,7 @@ pytestmark = [pytest.mark.long, pytest.mark.skipif(bool(missing()), reason=missi
 
 daemon, node = backup_site.daemon, backup_site.node
 
-DOCS = pathlib.Path(__file__).resolve().parents[3] / "docs/how-to/backup-databases.md"
+DOCS = pathlib.Path(__file__).resolve().parents[3] / "docs/how-to/backup.md"
 ROWS = 900
 FILL = "create table notes (id int primary key, text varchar(40)); insert into notes {}"
 NUMBERS = f"with recursive n (i) as (select 1 union all select i + 1 from n where i < {ROWS}) select i, 'note' from n"
