@@ -102,7 +102,7 @@ def test_a_running_master_is_refused_with_the_documented_commands():
     backed_up = site(backup={"bucket": "pi-backups"})
     with pytest.raises(Refused) as caught:
         new_board.require_blank(backed_up, "m", Membership(start=[], node="m", cluster="omega"))
-    document = (Path(__file__).parents[3] / "docs/how-to/disaster-recovery.md").read_text()
+    document = (Path(__file__).parents[3] / "docs/how-to/restore.md").read_text()
     block = document.partition("### Replace a running master")[2].split("```")[1]
     block = block.replace("rpiomega-master", "m").replace("master.tar.age", "FILE")
     commands = [line.partition("#")[0].strip() for line in block.splitlines()[1:]]
