@@ -1,4 +1,36 @@
-"""`make search`: runs sequences until an invariant breaks, and prints the shortest one that still breaks it."""
+"""
+`make search`: runs sequences until an invariant breaks, and prints the shortest one that still breaks it.
+
+    make test TESTS=tests/search    # a minute of it, the known faults, a cut at each step of a restore and of a move
+    make search MINUTES=30          # new sequences, with real restic and rsync; SEED=N repeats a run
+    PYTHONPATH=tests .venv/bin/python -m tests.search --fast --mutation D3    # does it find a former fault?
+
+A Hypothesis state machine (rules.py) runs the real plans, node code and backups on two nodes, with three apps whose
+mounts nest and overlap. The commands include `import`, `export`, `rebuild`, and `deploy` from a second checkout.
+Between them, days pass, people add and delete files, and disks come, go and fill up. Before any step of a command, a
+machine may lose its power or its free space. These invariants must hold after each command:
+
+1. Each file is in its place, or in one that the command named and `kept ls` lists, unless the owner has deleted it.
+   That holds for each content of a file that a command has replaced, and however many days pass.
+2. Only paths that the plan printed have changed, and no data of another app.
+3. No version has started on a mixture, or unasked on older data or a newer version's. No backup has a mixture.
+4. Each app runs on one node, or `status` names it. Once the disks are back, the command in its hint repairs it.
+5. No app has got Docker's socket or a public route unasked, and no outdated checkout has deployed it.
+6. An imported app and its original never run at once, also after a boot. The original's copied files never change. The
+   side that runs has every write; only after an undo may `kept ls` have some. The same `import` again finishes.
+7. A successful restore has returned each file of its backup, and an export has each file of its app. The data that
+   `history` lists stays for 14 days, unless the app moves or the owner uses or deletes it; `rollback` returns it.
+
+A violation prints its shortest sequence as Python: add that to test_known_faults.py. Never loosen a check to pass.
+
+Each node is a mount namespace with real mounts, so the search needs root, and its tests are skipped without it. Docker,
+Swarm, Salt's transport, the clock and the stream of a move are stand-ins (`World.patched`, stand_in_*.py), and so are
+an import's Compose files and answers, and a rebuild's states and Consul. With `--fast`, restic and rsync are stand-ins
+too, and only then does a cut interrupt them. Without it, shadow copies get placeholders from a few files on.
+
+`make test` cuts only some steps of an import, and `make test-long` all. The search cannot find a missing `fsync`, and
+has no replicated apps, dumps, links or uploaded files.
+"""
 
 import argparse
 import collections
@@ -82,7 +114,9 @@ def print_counts(counts):
 
 
 def main():
-    parser = argparse.ArgumentParser("python -m tests.search", description=__doc__)
+    parser = argparse.ArgumentParser(
+        "python -m tests.search", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("--minutes", type=float, default=30)
     parser.add_argument("--steps", type=int, default=math.inf, help="end after about so many")
     parser.add_argument("--seed", type=int, default=random.randrange(10**6))
