@@ -59,7 +59,7 @@ def ext_pillar(minion_id, pillar, secrets=layout.SECRETS, masters_site="", archi
         # salt-call reads the Saltfile in its working directory, even in the checkout that the master serves.
         raise SaltRenderError(
             f"this node is the master of a cluster and must use {masters_site}, not this checkout's site file; "
-            "run the command outside the checkout, or see `rpiomega help masterless`"
+            "run the command outside the checkout, or see `rpiomega help salt run-masterless`"
         )
     pillar_roots = (__opts__.get("pillar_roots") or {}).get("base") or []
     if not pillar_roots:

@@ -41,7 +41,7 @@ def stack(
     `cap_add` has it.
 
     If the site has an ingress, a service with `x-ingress` or Traefik's labels joins a network that only its stack
-    shares with Traefik; see `rpiomega help ingress`.
+    shares with Traefik; see `rpiomega help names`.
 
     :param name: the stack's name: lower-case letters, digits, - and _
     :param compose: a compose file, or a list in which later files override earlier ones. Each is a path on the manager,

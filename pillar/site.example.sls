@@ -32,7 +32,7 @@ rpiomega:
   # SSH login: by key, with passwordless `sudo`.
   users:
     admin: pi
-    authorized_keys: []  # the line of each admin's .pub file; see `rpiomega help admins`
+    authorized_keys: []  # the line of each admin's .pub file; see `rpiomega help access admins`
     identity: ""
     port: 22
 
@@ -70,7 +70,7 @@ rpiomega:
   swarm:
     enabled: true
 
-  # The cluster's ports accept only the nodes. To restrict other ports: `rpiomega help firewall`
+  # The cluster's ports accept only the nodes. To restrict other ports: `rpiomega help access firewall`
   firewall:
     enabled: true
 

@@ -151,7 +151,7 @@ LONG_FILES = {
         "_utils/omega/stacks/built.py",
         "_utils/omega/stacks/deployed.py",
         "bootstrap/rpiomega/apps/deploy/build.py",
-        "docs/how-to/ci.md",
+        "docs/how-to/apps.md",
     ],
     "lab/test_finished_cluster.py": [
         "salt/repo",
@@ -287,7 +287,7 @@ LONG_FILES = {
     "lab/test_stolen_board.py": [
         "_utils/omega/board/salt/eviction.py",
         "bootstrap/rpiomega/repair/evict.py",
-        "docs/how-to/stolen-board.md",
+        "docs/how-to/access.md",
         "tests/lab/thief.py",
     ],
     "lab/test_unattended_updates.py": [

@@ -1,4 +1,7 @@
-"""Starts the labs of tests from saves, which are built when they are missing or outdated."""
+"""Starts the labs of tests from saves, which are built when they are missing or outdated.
+
+A restored lab has rebooted, so it cannot show a fault of a cluster's first hour: tests of the set-up use `make_lab`.
+"""
 
 import contextlib
 import hashlib

@@ -77,17 +77,25 @@ class Match:
 def search(text: str) -> list[Match]:
     """Return the best sections that have all the words of a text; if there are none, those that have some.
 
+    Words with a hyphen count as a phrase, unless no section has that phrase.
+
     :raises Failure: this Python's SQLite lacks FTS5
     """
-    words = re.findall(r"\w[\w.'-]*", text.lower())
-    terms = [_term(word) for word in words if not FILLER_WORD.fullmatch(word)]
-    if not terms:
+    terms = _terms(text)
+    parts = _terms(text.replace("-", " "))
+    if not parts:
         return []
     with contextlib.closing(sqlite3.connect(":memory:")) as database:
         _build_index(database)
-        rows = database.execute(_QUERY, {"terms": " AND ".join(terms)}).fetchall()
-        rows = rows or database.execute(_QUERY, {"terms": " OR ".join(terms)}).fetchall()
-    return _best([Match(*row) for row in rows])
+        for query in (" AND ".join(terms), " AND ".join(parts), " OR ".join(parts)):
+            if rows := database.execute(_QUERY, {"terms": query}).fetchall():
+                return _best([Match(*row) for row in rows])
+    return []
+
+
+def _terms(text: str) -> list[str]:
+    words = re.findall(r"\w[\w.'-]*", text.lower())
+    return [_term(word) for word in words if not FILLER_WORD.fullmatch(word)]
 
 
 def _term(word: str) -> str:

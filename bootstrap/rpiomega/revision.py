@@ -17,7 +17,7 @@ from rpiomega import paths
 from rpiomega.errors import Refused
 
 DOWNGRADE_HINT = (
-    "update rpiomega on this machine (`rpiomega help upgrade`); "
+    "update rpiomega on this machine (`rpiomega help nodes upgrade`); "
     "to downgrade the cluster instead: rpiomega apply --downgrade"
 )
 

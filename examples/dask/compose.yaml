@@ -1,4 +1,4 @@
-# Dask (https://docs.dask.org) with a worker on each node. `rpiomega help computing` walks through it.
+# Dask (https://docs.dask.org) with a worker on each node. `rpiomega help popular-apps computing-on-all-nodes-with-dask` walks through it.
 #
 #   rpiomega deploy examples/dask/compose.yaml
 #   rpiomega exec dask scheduler -- python primes.py

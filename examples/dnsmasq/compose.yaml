@@ -1,4 +1,4 @@
-# A DNS and DHCP server for your network: docs/how-to/dns-dhcp.md. Edit dnsmasq.conf first.
+# A DNS and DHCP server for your network: docs/how-to/popular-apps.md. Edit dnsmasq.conf first.
 name: dnsmasq
 x-address: 192.168.1.53     # also in dnsmasq.conf
 services:

@@ -1,4 +1,4 @@
-# A Tailscale subnet router for the ingress address: docs/how-to/away.md.
+# A Tailscale subnet router for the ingress address: docs/how-to/names.md.
 # The settings: https://tailscale.com/docs/features/containers/docker/docker-params
 name: tailscale
 x-replicate: auto

@@ -1,4 +1,4 @@
-# wg-easy 15 at https://vpn.local: docs/how-to/away.md. Put this file beside the docker-compose.yml from
+# wg-easy 15 at https://vpn.local: docs/how-to/names.md. Put this file beside the docker-compose.yml from
 # https://github.com/wg-easy/wg-easy.
 services:
   wg-easy:

@@ -1,4 +1,4 @@
-{#- What a node needs to run apps: Compose, the supervisor, and the data folder. See docs/explanation/supervisor.md. -#}
+{#- What a node needs to run apps: Compose, the supervisor, and the data folder. See docs/explanation/architecture.md. -#}
 {% from 'rpiomega/map.jinja' import omega, node, docker with context %}
 {% from 'apps/version.jinja' import is_damaged with context %}
 {% set apps = omega.apps %}

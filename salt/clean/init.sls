@@ -1,6 +1,6 @@
 {#- Reverts all states. The order matters: the node leaves the swarm while it has Consul, and Consul while it has Docker.
     No clean state deletes the owner's data. `rpiomega reset` applies this SLS without a master.
-    See docs/how-to/reset.md. -#}
+    See docs/how-to/nodes.md. -#}
 include:
   - swarm.clean
   - catch_up.clean

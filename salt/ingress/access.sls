@@ -1,4 +1,4 @@
-{#- Keeps routes private by default; see docs/how-to/public.md.
+{#- Keeps routes private by default; see docs/how-to/names.md.
 
     Ports 80 and 443 have only the TCP routers below. They pass each connection, still encrypted, to an entry point on
     Traefik's loopback interface: a private client's to `web` or `websecure`, any other to `public-http` or `public`.

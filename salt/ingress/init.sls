@@ -1,4 +1,4 @@
-{#- Traefik on every manager; see docs/how-to/ingress.md. -#}
+{#- Traefik on every manager; see docs/how-to/names.md. -#}
 {% from 'rpiomega/map.jinja' import omega, roles with context %}
 
 {% if omega.ingress.address and 'manager' in roles %}

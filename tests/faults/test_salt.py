@@ -52,7 +52,7 @@ def test_f35_the_master_goes_down_during_an_apply(fault, cluster):
 
 
 def masterless(fault, cluster, node):
-    """Apply Consul's states from a checkout on a node, as docs/how-to/masterless.md says; return why they refuse."""
+    """Apply Consul's states from a checkout on a node, as docs/how-to/salt.md says; return why they refuse."""
     folder, made = f"{FOLDER}/checkout", "/etc/rpiomega/secrets/consul"
     fault.undo_later("the checkout", lambda: cluster.run(node, f"rm -rf {folder} {made}"))
     cluster.run(node, f"test ! -e {made} && mkdir -p {folder}")

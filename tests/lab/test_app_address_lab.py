@@ -1,7 +1,7 @@
 """dnsmasq and a WireGuard server keep their addresses when their node loses its power, at the product's intervals.
 
-These are the set-ups of docs/how-to/dns-dhcp.md and away.md, with Debian's programs in place of the images. A laptop
-is at home, and a phone on the lab's Internet. RPIOMEGA_PULLS is the number of power cuts, by default one in each
+These are the set-ups of docs/how-to/popular-apps.md and names.md, with Debian's programs in place of the images. A
+laptop is at home, and a phone on the lab's Internet. RPIOMEGA_PULLS is the number of power cuts, by default one in each
 direction; `pytest -s` shows their times.
 """
 

@@ -1,6 +1,6 @@
 """`rpiomega deploy` and `rm` on a master and a worker, with backups. The tests are steps, in their order.
 
-First the life of one stack, then the Git hook of docs/how-to/ci.md, then built images (docs/how-to/build.md). At last
+First the life of one stack, then the Git hook of docs/how-to/apps.md, then built images (docs/how-to/apps.md). At last
 the master's card burns, and with it the only manager and Consul's only server.
 
 tests/modules/stacks/test_swarm_stack_records.py has a stack's updates, crashes and outdated records.
@@ -133,7 +133,7 @@ def test_rm_keeps_the_data_and_names_its_node(cluster):
 
 # -- the Git hook -------------------------------------------------------------------------------------------
 
-GUIDE = (Path(__file__).resolve().parents[2] / "docs/how-to/ci.md").read_text()
+GUIDE = (Path(__file__).resolve().parents[2] / "docs/how-to/apps.md").read_text()
 HOOK_COMPOSE = "services: {web: {build: ., stop_grace_period: 1s}}\n"
 CONTAINER = "$(docker ps -q --filter label=rpiomega.app=shop)"
 REQUEST = """

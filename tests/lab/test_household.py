@@ -120,7 +120,7 @@ def cluster(restore_lab):
     cluster.set_alert_url("ntfy-url", f"{cluster.phone.url}/{TOPIC}")
     cluster.set_alert_url("heartbeat-url", f"{cluster.phone.url}/heartbeat")
     # The example of the guide, in the lab's network.
-    guide = re.search(r"default: (\[.*\])", (GUIDES / "firewall.md").read_text())[1]
+    guide = re.search(r"default: (\[.*\])", (GUIDES / "access.md").read_text())[1]
     cluster.edit_site(
         monitoring={"alerts": {"ntfy": "ntfy-url"}, "heartbeat": "heartbeat-url"},
         firewall={"allow": {"default": yaml.safe_load(guide.replace("192.168.1.0/24", cluster.lab.subnet))}},

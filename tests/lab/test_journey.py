@@ -5,7 +5,11 @@ the stand-ins for the vendors' repositories.
 
 The tests are the steps, in their order: the set-up, the daily steps, the rare stories, and `rm`. A failed step skips
 only those that need it (tests/steps.py). A story must work without the other stories. If only stories are selected,
-they start from a save of the lab after the daily steps: `make test-story STORY=upgrade`. To work on one step:
+they start from a save of the lab after the daily steps: `make test-story STORY=upgrade`.
+`make test-cluster` runs the story whose code (tests/code_paths.py) the change touches, or else the one that has waited
+longest. STORY overrides that: `all`, `none`, or names such as `cloud,restore`. Without `make`, all stories run.
+
+To work on one step:
 
     RPIOMEGA_KEEP_LAB=1 .venv/bin/python -m pytest tests/lab/test_journey.py
     RPIOMEGA_LAB=journey .venv/bin/python -m pytest tests/lab/test_journey.py -s -k upgrade

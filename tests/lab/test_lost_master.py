@@ -1,4 +1,4 @@
-"""The master loses its secrets, and is replaced from its archive while it runs (docs/how-to/disaster-recovery.md).
+"""The master loses its secrets, and is replaced from its archive while it runs (docs/how-to/restore.md).
 
 The household's data is on another node. A master that has died is replaced from its archive in test_backup_disk_lab.py,
 and from the kit in test_deploy_lab.py and test_stolen_board.py.

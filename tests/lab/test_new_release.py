@@ -1,4 +1,4 @@
-"""Upgrade from Debian 12 to 13: each node gets a new SD card and its data from the backup (docs/how-to/upgrade.md).
+"""Upgrade from Debian 12 to 13: each node gets a new SD card and its data from the backup (docs/how-to/nodes.md).
 
 The lab's Debian 12 has only Docker 20.10. While that leads the swarm, a newer manager cannot look for a volume that it
 does not have, so the app is on the manager that comes last.

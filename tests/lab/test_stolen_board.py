@@ -1,4 +1,4 @@
-"""A worker and the master are stolen in turn; the owner follows docs/how-to/stolen-board.md.
+"""A worker and the master are stolen in turn; the owner follows docs/how-to/access.md.
 
 The journey evicts a manager and replaces it; test_replicated_nodes.py continues without it.
 """
@@ -15,7 +15,7 @@ from thief import MASTER, SECRETS, WITNESS, read_card, steal
 from rpiomega_lab import household, remote
 
 pytestmark = [pytest.mark.long, pytest.mark.usefixtures("restic")]
-DOCUMENT = Path(__file__).parents[2] / "docs" / "how-to" / "stolen-board.md"
+DOCUMENT = Path(__file__).parents[2] / "docs" / "how-to" / "access.md"
 MANAGER, WORKER = "rpiomega-3", "rpiomega-4"
 
 

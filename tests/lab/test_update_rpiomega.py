@@ -1,4 +1,4 @@
-"""An earlier release sets a cluster up, and the working tree updates it as docs/how-to/upgrade.md says.
+"""An earlier release sets a cluster up, and the working tree updates it as docs/how-to/nodes.md says.
 
 The tests are steps, in their order. Both commands come from wheels.
 """

@@ -27,7 +27,7 @@ from tests.vm import foreign_salt
 
 MASTER, WORKER, MACHINE = "rpiomega-master", "rpiomega-2", "rpiomega-3"
 WEB_PORT = 8082
-# The README's service, with the settings of docs/how-to/maintenance.md for a move without failed requests. Its tasks
+# The README's service, with the settings of docs/how-to/nodes.md for a move without failed requests. Its tasks
 # avoid the machine, so every request that enters there crosses the overlay network.
 WEB = {
     "image": "python:3-slim",

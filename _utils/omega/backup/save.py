@@ -179,7 +179,7 @@ class _GroupBackup:
             copy.catch_up()
             copy.complete(self._paused)
         except ShadowError as error:
-            error.hint += "; for a large database, see `rpiomega help backup-databases`"
+            error.hint += "; for a large database, see `rpiomega help backup backup-of-databases`"
             raise
         if problem := self._pauses[-1].problem:
             raise ResticError("failed", problem)

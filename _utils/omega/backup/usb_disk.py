@@ -20,7 +20,7 @@ from omega.system.service_data import within
 
 MOUNT_POINT = "/mnt/usb"
 FSTAB = "/etc/fstab"
-MANUAL_HINT = "mount it yourself, and use --disk: `rpiomega help backup-disk mount-a-disk`"
+MANUAL_HINT = "mount it yourself, and use --disk: `rpiomega help backup mount-a-disk`"
 AUTOMOUNT_UNIT = "mnt-usb.automount"  # systemd-fstab-generator(8) derives it from the entry
 # Without the timeout, each access would block for 90 s while the disk is unplugged.
 _OPTIONS = "nofail,nodev,nosuid,x-systemd.automount,x-systemd.device-timeout=10"

@@ -64,7 +64,9 @@ class Sshd(Step[None]):
     def apply(self) -> None:
         if self.passwords == "off" and not self.proven:
             cause = "password logins stay on: key login could not be verified"
-            raise Failure(cause, "install your key (`rpiomega help admins`), or set system.ssh_passwords to keep")
+            raise Failure(
+                cause, "install your key (`rpiomega help access admins`), or set system.ssh_passwords to keep"
+            )
         before = self.board.read(PATH)
         files.rewrite(self.board.path(PENDING), "")
         self._file().apply(self.board)

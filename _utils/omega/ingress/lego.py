@@ -28,7 +28,7 @@ _HINTS = {
     "get directory": "check the master's Internet connection and clock, and ingress.acme.server",
     "invalidContact": "give another address with --email",
     _NOT_PROPAGATED.pattern: (
-        "the DNS record has not appeared: try again, or see `rpiomega help ingress-rules the-dns-challenge-fails`"
+        "the DNS record has not appeared: try again, or see `rpiomega help names the-dns-challenge-fails`"
     ),
     "start of authority|DNS call error": "check the domain, and that the master can reach ingress.acme.resolvers",
 }

@@ -73,7 +73,7 @@ class Endpoints:
         """Raise Refused (``rejected``) if the app answers at one of these routes, but a browser shows an error."""
         if rejected := [url for url, answer in self.answers.items() if url in required and answer.is_rejected]:
             cause = "; ".join(f"{url} does not work: {self.answers[url].detail}" for url in rejected)
-            guide = "`rpiomega help ingress an-app-refuses-its-name`"
+            guide = "`rpiomega help names an-app-refuses-its-name`"
             hint = f"set the app's URL to {rejected[0]}, or let it trust the proxy: see {guide}"
             raise Refused("rejected", cause, hint)
 

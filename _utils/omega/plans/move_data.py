@@ -32,7 +32,7 @@ from omega.system import layout, units
 from omega.system.errors import Refused
 from omega.system.service_data import SHARED, within
 
-GUIDE = "see `rpiomega help app-rules moves`"
+GUIDE = "see `rpiomega help apps move-an-app`"
 
 
 @dataclass(frozen=True)

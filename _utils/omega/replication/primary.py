@@ -338,7 +338,7 @@ class Primary:
 
 def _require_no_problem(node: str, problem: str) -> None:
     if problem:
-        hint = "see `rpiomega help replication-rules which-apps-can-be-replicated`"
+        hint = "see `rpiomega help replication which-apps-can-be-replicated`"
         raise ReplicationError("refused", f"{node} cannot run it: {problem}", hint)
 
 

@@ -24,7 +24,7 @@ SPACE_PORT = 5499  # tells the nodes how much space is free
 SERVER_USER_ID = 60917
 SECRETS = "disk"  # in the master's backup secrets: the server's CA and certificate, and logins/NODE
 SETUP_HINT = "plug in a USB disk, and run `rpiomega backup init --usb`; see `rpiomega help backup`"
-MOUNT_HINT = "mount the disk, with an entry in /etc/fstab: see `rpiomega help backup-disk`"
+MOUNT_HINT = "mount the disk, with an entry in /etc/fstab: see `rpiomega help backup the-backup-disk`"
 HOST = r"\w[\w.-]*"
 LOCATION = re.compile(
     rf"((?:(?P<user>[a-z_][\w-]*)@)?(?P<host>{HOST}(,{HOST})?)(:(?P<port>\d{{1,5}}))?:)?(?P<path>(/[^/\0\n]+)+)/?"

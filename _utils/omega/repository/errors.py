@@ -99,7 +99,7 @@ DISK_HINTS = {  # for a repository on the backup disk
     "unreachable": f"check that the disk is mounted on its node, and see {_SERVER_LOG} there",
     "busy": f"the disk may be failing or read-only: see `dmesg` and {_SERVER_LOG} on its node",
     "damaged": "each backup of the master repairs the disk's repositories: run `rpiomega backup now`, and again if "
-    "another node has failed; if that does not help, see `rpiomega help backup-repair a-damaged-repository`",
+    "another node has failed; if that does not help, see `rpiomega help backup a-damaged-repository`",
     "no_space": "check the free space on the backup disk and in /var/cache/rpiomega with `df -h`",
 }
 

@@ -25,7 +25,7 @@ from omega.system.polling import until
 from omega.system.service_data import BIND, HERE, Data
 
 JOIN_TIMEOUT = 120.0  # seconds for a node to join the swarm; all nodes apply their states concurrently
-MOVE_HINT = "to move the data or to start empty, see `rpiomega help stacks move-a-service-with-its-data`"
+MOVE_HINT = "to move the data or to start empty, see `rpiomega help apps move-a-service-with-its-data`"
 
 
 class DataGuard:

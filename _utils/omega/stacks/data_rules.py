@@ -63,7 +63,7 @@ def claims(specs: Sequence[Spec], nodes: Collection[str], suggest: Callable[[Spe
                 f"site: add `deploy: {{placement: {{constraints: [node.hostname == {suggest(spec)}]}}}}`"
             )
     if problems:
-        hint = "or deploy the project with `--kind app`; for caches and shared storage see `rpiomega help stacks`"
+        hint = "or deploy the project with `--kind app`; for caches and shares see `rpiomega help compose labels`"
         raise SwarmError("refused", "; ".join(problems), hint)
     _check_shared_data(result)
     return result

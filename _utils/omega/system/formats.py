@@ -19,7 +19,7 @@ from omega.system import compose_file, service_data
 from omega.system.errors import Refused
 
 KEY = "format"
-HINT = "install the latest rpiomega (`rpiomega help upgrade`); if the cluster is older, then run `rpiomega apply`"
+HINT = "install the latest rpiomega (`rpiomega help nodes upgrade`); if the cluster is older, then run `rpiomega apply`"
 
 
 class NewerFormat(Refused):

@@ -1,4 +1,4 @@
-"""The limits of the files that owners give to rpiomega. docs/reference/input-limits.md lists them."""
+"""The limits of the files that owners give to rpiomega. docs/reference/commands.md lists them."""
 
 from __future__ import annotations
 

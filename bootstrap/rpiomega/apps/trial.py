@@ -146,4 +146,4 @@ def _publish(cluster: SshCluster, record: AppRecord, version: AppVersion, urls: 
         if answer.detail.partition("://")[2].partition(":")[0] in live_hosts:
             cluster.warn(f"warning: {url} {answer.detail}, which is the LIVE app: watch the address bar")
         elif answer.detail:
-            cluster.warn(f"warning: {url}: {answer.detail}; see `rpiomega help try limits`")
+            cluster.warn(f"warning: {url}: {answer.detail}; see `rpiomega help backup limits-of-a-sealed-copy`")

@@ -13,7 +13,7 @@ AdminKey = tuple[str, str]  # key ID and key
 HINTS = {  # kind of error -> next step on the workstation, where it differs from that on a node
     "missing": "pip install 'b2sdk>=2.10' into the environment of rpiomega",
     "denied": "check the key ID and the key (Backblaze web console, Application Keys)",
-    "not_allowed": "use a key that has this capability: see `rpiomega help backup-rules the-bucket`",
+    "not_allowed": "use a key that has this capability: see `rpiomega help backup add-a-copy-away-from-home`",
     "clock": "set this machine's clock",
     "unreachable": "check this machine's internet connection, then run the command again",
     "capped": "raise the account's caps (Backblaze web console, Caps & Alerts), then run the command again",

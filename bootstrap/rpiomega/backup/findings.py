@@ -71,7 +71,7 @@ def backup_hint(result: dict[str, Any]) -> str:
 def drill_hint(name: str, result: dict[str, Any]) -> str:
     """Return the hints of a drill's failed checks; by default, to repeat the backup and the drill."""
     repeat = f"rpiomega backup now {name}, then rpiomega backup drill {name}"
-    repeat += "; if it fails again: `rpiomega help backup-repair when-a-drill-fails`"
+    repeat += "; if it fails again: `rpiomega help backup when-a-drill-fails`"
     hints = (item.get("hint") or repeat for item in result.get("checks") or [] if not item.get("ok"))
     return steps(hints, "rpiomega backup status --json") or repeat
 
@@ -132,9 +132,7 @@ def _outdated_copies(name: str, facts: BackupState, site: AnySite) -> Iterator[F
 
 
 def _vanished(name: str, facts: BackupState) -> Iterator[Finding]:
-    hint = (
-        f"find the cause: `rpiomega help backup-repair when-snapshots-vanish`; then rpiomega backup acknowledge {name}"
-    )
+    hint = f"find the cause: `rpiomega help backup when-snapshots-vanish`; then rpiomega backup acknowledge {name}"
     for target, number in facts.state.get("vanished", {}).items():
         message = f"the {target} has lost {count(number, 'snapshot')} that retention would have kept"
         yield Finding(name, "backup-vanished", "error", message, hint)

@@ -141,7 +141,7 @@ class BackupSetup:
         if missing:
             cause = f"the admin key {admin['key_id']} lacks {', '.join(missing)}"
             raise Refused(
-                "admin_key", cause, "use the account's master key: see `rpiomega help backup-rules the-bucket`"
+                "admin_key", cause, "use the account's master key: see `rpiomega help backup add-a-copy-away-from-home`"
             )
         if admin["buckets"] or admin["name_prefix"]:
             cause = f"the admin key {admin['key_id']} is restricted to {', '.join(admin['buckets']) or 'a prefix'}"

@@ -16,7 +16,7 @@ from rpiomega.output.finding import Finding, apply_hint
 if TYPE_CHECKING:
     from rpiomega.health.site_outline import AnySite
 
-_GUIDE = "`rpiomega help backup-disk when-the-disk-fails`"
+_GUIDE = "`rpiomega help backup when-the-disk-fails`"
 _REPAIR_HINT = f"on {{node}}: sudo dmesg | tail; then repair or replace the disk: {_GUIDE}"
 _SPACE_HINT = f"delete other files on it or kept snapshots (`rpiomega kept ls`), or keep fewer backups: {_GUIDE}"
 # `DiskHealth.fault` -> its description and its hint
@@ -71,7 +71,7 @@ def check(site: AnySite, states: Mapping[str, BackupState], offline: Collection[
     subject = f"the backup disk {site.backup.disk}"
     if node in offline:
         effect = "backups go only to the bucket" if site.backup.bucket else "the backups of all nodes have stopped"
-        hint = f"switch {node} on, or move the disk: `rpiomega help backup-disk move-the-disk`"
+        hint = f"switch {node} on, or move the disk: `rpiomega help backup mount-a-disk`"
         yield Finding(node, "backup-stopped", "warning", f"while {node} is offline with {subject}, {effect}", hint)
         return
     health = DiskHealth()

@@ -48,7 +48,7 @@ def certificate(
     """
     ingress = session.site.ingress
     if not ingress.address:
-        raise BadInput(f"{session.site_file} has no ingress.address", "see `rpiomega help ingress`")
+        raise BadInput(f"{session.site_file} has no ingress.address", "see `rpiomega help names`")
     domain = domain or ingress.domain or _ask("Your domain, such as home.example.org", "DOMAIN")
     provider = provider or ingress.acme.provider or _ask(f"Its DNS provider ({PROVIDERS})", "--provider")
     provider = provider.lower()

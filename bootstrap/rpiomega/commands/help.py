@@ -68,7 +68,7 @@ def show_help(context: click.Context, words: tuple[str, ...]) -> None:
     """Read or search the documentation.
 
     Without TOPIC, list the topics. SECTION is a heading in lower case, with hyphens. Without a terminal, print plain
-    Markdown. For a command that is not a topic, show its --help. For any other words, list the sections that have them.
+    Markdown. For any other words, list the sections that have them; for a command, after its --help.
     """
     root = context.find_root()
     if not words:
@@ -76,7 +76,9 @@ def show_help(context: click.Context, words: tuple[str, ...]) -> None:
     elif _is_page(words):
         _print_page(manual.page(*words))
     elif _is_command(root.command, words):
-        root.command.main([*words, "--help"], root.info_name)
+        root.command.main([*words, "--help"], root.info_name, standalone_mode=False)
+        for match in manual_search.search(" ".join(words)):
+            click.echo(f"\n{_describe(match)}")
     else:
         _search(words)
 
@@ -114,15 +116,18 @@ def _search(words: tuple[str, ...]) -> None:
         paragraphs.append(f"`rpiomega {text}` is the same as `rpiomega {other_words.ALIASES[text]}`.")
     elif text in other_words.HINTS:
         paragraphs.append(f"There is no command `{text}`: {other_words.HINTS[text]}")
-    for match in manual_search.search(text):
-        command = click.style(f"rpiomega help {match.topic} {match.section}".rstrip(), bold=True)
-        summary = f"{match.heading}: {match.excerpt}" if match.excerpt else match.heading
-        paragraphs.append(f"{command}\n{click.wrap_text(summary, 80, '    ', '    ')}")
+    paragraphs += map(_describe, manual_search.search(text))
     if not paragraphs:
         close = difflib.get_close_matches(text, manual.vocabulary(), n=1, cutoff=0.75)
         hint = f"did you mean `rpiomega help {close[0]}`?" if close else "`rpiomega help` lists the topics"
         raise BadInput(f"the manual has nothing about {text}", hint)
     click.echo("\n\n".join(paragraphs))
+
+
+def _describe(match: manual_search.Match) -> str:
+    command = click.style(f"rpiomega help {match.topic} {match.section}".rstrip(), bold=True)
+    summary = f"{match.heading}: {match.excerpt}" if match.excerpt else match.heading
+    return f"{command}\n{click.wrap_text(summary, 80, '    ', '    ')}"
 
 
 def _list_topics(formatter: click.HelpFormatter) -> None:

@@ -70,7 +70,7 @@ def add(
     PATH is the site's folder, such as a clone of your repository, or its site file. Default: the current folder.
 
     With --from, first fetch the site file with its files and apps, salt/, pillar/ and the nodes' host keys into PATH.
-    USER is pi, unless PATH has a site file. See `rpiomega help admins`.
+    USER is pi, unless PATH has a site file. See `rpiomega help access admins`.
     """
     if name and not selection.NAME.fullmatch(name):
         raise click.BadParameter("use letters, digits and hyphens", param_hint="--name")

@@ -65,7 +65,7 @@ def conflicts(site: Site, cluster_site: str) -> Iterator[tuple[str, str]]:
     :param cluster_site: the text of the site file on the master, or in its backup
     """
     users = site.users
-    outdated = "if your copy is outdated: `rpiomega help admins update-your-copy`"
+    outdated = "if your copy is outdated: `rpiomega help access update-your-copy`"
     for key in difference(_listed(cluster_site, "revoked_keys"), users.revoked_keys):
         cause = f"the key {label(key)} is revoked in the cluster, but not in your site file"
         yield cause, f"{outdated}; or add it to users.revoked_keys: {key}"
@@ -97,5 +97,5 @@ def require_login_not_revoked(site: Site, master: Remote) -> None:
     for key in site.users.revoked_keys:
         if fingerprint(key) == login_key:
             cause = f"users.revoked_keys has the key that you log in with, {label(key)}"
-            hint = "apply a new key first, and set users.identity to it: `rpiomega help admins replace-your-own-key`"
+            hint = "apply a new key first, and set users.identity to it: `rpiomega help access replace-your-own-key`"
             raise Refused("own_key", cause, hint)

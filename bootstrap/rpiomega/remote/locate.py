@@ -10,7 +10,10 @@ from rpiomega.remote.known_hosts import Keys
 from rpiomega.remote.ssh import Pool, SshError
 from rpiomega.site import Site, SiteNode
 
-HINT = "switch the board on, and connect it to the same network as this machine; see `rpiomega help new-router`"
+HINT = (
+    "switch the board on, and connect it to the same network as this machine; "
+    "see `rpiomega help boards move-to-a-new-router`"
+)
 
 
 class Locator:

@@ -41,7 +41,7 @@ _CAUSES = [
         "auth",
         "{at} refuses the key login of user {user}",
         "check users.admin and users.identity of the site file; a key with a passphrase needs `ssh-add`; for a new "
-        "computer or a lost key, see `rpiomega help admins`",
+        "computer or a lost key, see `rpiomega help access admins`",
     ),
     (
         r"Could not resolve hostname",
@@ -61,7 +61,7 @@ _CAUSES = [
         "unreachable",
         "{at} does not answer",
         "check power, cable or Wi-Fi, and the board's address in the site file; after a change of router, see "
-        "`rpiomega help new-router`",
+        "`rpiomega help boards move-to-a-new-router`",
     ),
     (
         r"kex_exchange_identification: .*(?:closed|reset)",

@@ -39,7 +39,7 @@ from rpiomega.site import Site, SiteError, instances
 from rpiomega.site.document import TOP, comment_out, with_values
 from rpiomega.site.load import parse
 
-GUIDE = "`rpiomega help stolen-board`"
+GUIDE = "`rpiomega help access a-stolen-board`"
 # The states that install the secrets which are replaced after the theft of a manager, besides Consul's.
 MANAGER_SECRET_STATES = ("registry", "names.resolver", "names", "dashboard")
 # The files in layout.SECRETS that need nothing from the owner after a theft of the master. All others are reported.

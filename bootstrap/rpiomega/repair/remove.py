@@ -39,7 +39,7 @@ TWO_MANAGERS = (
     "two managers tolerate no failure: give a third node that role, or keep only one (`rpiomega help nodes`); with "
     "fewer than three, the next command fails until you confirm that the second Consul server retires"
 )
-MOVE_DATA_HINT = "move these services (`rpiomega move`, or `rpiomega help stacks`) or remove them, then try again"
+MOVE_DATA_HINT = "move these services (`rpiomega move`, or `rpiomega help apps stacks`) or remove them, then try again"
 OFFLINE_TIMEOUT = 180.0  # seconds until Consul reports a deleted instance as failed
 
 

@@ -130,7 +130,7 @@ def _validate(site: Site, request: ReplaceRequest) -> None:
         raise BadInput(problem)
     if name == site.master.name and not has_source:
         hint = "add --from FILE: the recovery kit, or the archive that `rpiomega backup master FILE` saves while the "
-        hint += "master runs; if you have neither, see `rpiomega help disaster-recovery`"
+        hint += "master runs; if you have neither, see `rpiomega help restore disaster-recovery`"
         raise BadInput(f"{name} is the master", hint)
     if name != site.master.name and has_source:
         raise BadInput(f"{name} is not the master", "omit --from")

@@ -131,7 +131,7 @@ def choose_disk(disks: dict[str, list[UsbDisk]]) -> tuple[str, UsbDisk]:
     if not candidates:
         hint = "plug one in"
         if any(disks.values()):
-            hint = "plug another one in, or name a mounted disk with --disk: `rpiomega help backup-disk mount-a-disk`"
+            hint = "plug another one in, or name a mounted disk with --disk: `rpiomega help backup mount-a-disk`"
         raise Refused("no_disk", "no node has an unused USB disk", hint)
     if len(candidates) > 1:
         listed = "; ".join(describe(node, disk) for node, disk in candidates)

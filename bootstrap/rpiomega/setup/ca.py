@@ -27,4 +27,4 @@ def fetch_certificate(session: Session) -> tuple[bytes, str]:
         return pki.validate_local_ca(text.encode(errors="replace"))
     except ValueError:
         cause = f"{master} sent a certificate that is invalid, or not limited to .local names"
-        raise Refused("invalid_ca", cause, "do not trust this CA; see `rpiomega help stolen-board`") from None
+        raise Refused("invalid_ca", cause, "do not trust this CA; see `rpiomega help access a-stolen-board`") from None

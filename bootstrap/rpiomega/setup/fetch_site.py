@@ -141,7 +141,9 @@ def _read_membership(session: Session, master: Remote) -> Membership:
         master.connect(0)
     except SshError as error:
         if error.kind == "auth":
-            error.hint = "check USER@ and --identity; to add your key, or after losing one: `rpiomega help admins`"
+            error.hint = (
+                "check USER@ and --identity; to add your key, or after losing one: `rpiomega help access admins`"
+            )
         raise
     session.say(f"{master.at} has the host key {', '.join(sorted(known_hosts.fingerprints(master)))}")
     membership = preflight.membership(master)

@@ -141,7 +141,9 @@ class FirstUp:
         if repositories and not self._master_has_backups():
             folder = disk_layout.folder(path, cluster)
             cause = f"{folder} on {node} has the backups of an earlier cluster called {cluster}"
-            hint = "to get that cluster back, see `rpiomega help disaster-recovery`; otherwise rename that folder"
+            hint = (
+                "to get that cluster back, see `rpiomega help restore disaster-recovery`; otherwise rename that folder"
+            )
             raise Refused("earlier_backups", cause, hint)
 
     def _master_has_backups(self) -> bool:

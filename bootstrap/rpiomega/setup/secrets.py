@@ -58,7 +58,7 @@ def require_present(session: Session, names: Collection[str], master: Membership
         if path == layout.DASHBOARD_PASSWORD:
             steps.append(f"write a password to {path}, or delete that file to have one generated")
         else:
-            steps.append(f"restore {path} from a backup of the master (`rpiomega help disaster-recovery`)")
+            steps.append(f"restore {path} from a backup of the master (`rpiomega help restore disaster-recovery`)")
     if any(secret.key == BACKUP for secret in missing):
         causes.append(f"{BACKUP} is set, but not all nodes have a key for it yet")
         if not master.site:  # `backup init` stores the keys on a Salt master

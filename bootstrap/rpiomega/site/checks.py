@@ -166,7 +166,7 @@ def _name_servers(site: Site) -> Iterator[str]:
     if site.network.dns and own.issuperset(site.network.dns):
         yield (
             "network.dns: all name servers run on the cluster, which could then not pull an image to repair them; "
-            "use your router or a public server (`rpiomega help dns-dhcp`)"
+            "use your router or a public server (`rpiomega help popular-apps pi-hole-for-dns-and-dhcp`)"
         )
 
 
@@ -279,7 +279,7 @@ def _files(site: Site, base: Path) -> Iterator[Problem]:
         except FileNotFoundError:
             hint = "paths are relative to the site file"
             if key == ("users", "identity"):
-                hint += "; for a new computer or a lost key, see `rpiomega help admins`"
+                hint += "; for a new computer or a lost key, see `rpiomega help access admins`"
             yield Problem(key, "not_found", f"{path} does not exist", hint)
         except OSError as error:
             yield Problem(key, "unreadable", f"cannot read {path}: {error.strerror}", "check the path and permissions")

@@ -30,5 +30,5 @@ def missing_salt(version: str) -> tuple[str, str]:
     locked = ", ".join(salt_versions().values())
     return (
         f"Salt {version} cannot be installed with pip: there are lock files only for {locked}",
-        "set salt.version to one of these, or lock another version with `make lock` (`rpiomega help upgrade`)",
+        "set salt.version to one of these, or lock another version with `make lock` (`rpiomega help nodes upgrade`)",
     )

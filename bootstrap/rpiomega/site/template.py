@@ -29,7 +29,7 @@ rpiomega:
   # {network_comment}
   network: {network}
 
-  # SSH login: by key, with passwordless sudo. A second admin, or a lost key: `rpiomega help admins`.
+  # SSH login: by key, with passwordless sudo. A second admin, or a lost key: `rpiomega help access admins`.
   users:
     admin: {user}
     authorized_keys:{keys}

@@ -181,7 +181,7 @@ def test_a_snapshot_restores_record_and_tokens_after_a_total_loss():
         for agent in site:
             agent.stop(kill=True)
             agent.wipe()
-        (site.root / "marker").unlink()  # as in docs/how-to/disaster-recovery.md, "Restore a Consul snapshot"
+        (site.root / "marker").unlink()  # as in docs/how-to/restore.md, "Restore a Consul snapshot"
         site["pi1"].write()
         site["pi1"].start()
         site["pi2"].start()

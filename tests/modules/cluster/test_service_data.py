@@ -130,7 +130,7 @@ def test_a_service_with_data_names_its_node_and_moves_only_with_its_data(swarm):
     assert swarm.deploy("a", stack, wait=True)["result"] is False
     assert swarm.nodes("a_db") == ["pi2"]
 
-    # The move of docs/how-to/stacks.md.
+    # The move of docs/how-to/apps.md.
     subprocess.run(
         ["docker", "-H", swarm.engine.base_url, "node", "update", "--label-rm", data.label, "pi2"], check=True
     )

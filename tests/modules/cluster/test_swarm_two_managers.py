@@ -1,4 +1,4 @@
-"""One of two managers gets a new card (docs/how-to/disaster-recovery.md): real daemons and a real Consul."""
+"""One of two managers gets a new card (docs/how-to/restore.md): real daemons and a real Consul."""
 
 import subprocess
 

@@ -44,7 +44,7 @@ def test_an_archive_of_a_running_manager_can_be_restored(nodes, tmp_path):
     with tarfile.open(path) as archive:
         archive.extractall(new.root / "data", filter="tar")
     new.start()
-    # The procedure in docs/how-to/upgrade.md.
+    # The procedure in docs/how-to/troubleshooting.md.
     restored = docker.DockerClient(base_url=new.base_url, timeout=60)
     restored.swarm.init(advertise_addr=new.address, force_new_cluster=True)
     assert Engine(new.base_url).local().cluster_id == cluster

@@ -123,7 +123,7 @@ def test_a_drill_gives_a_hint_for_each_failed_check(board):
     ]
     state(board, drill={"ok": False, "checks": [*checks, {**checks[0], "name": "salt"}]})
     again = "rpiomega backup now w, then rpiomega backup drill w"
-    again += "; if it fails again: `rpiomega help backup-repair when-a-drill-fails`"
+    again += "; if it fails again: `rpiomega help backup when-a-drill-fails`"
     assert found(board)["drill-failed"].hint == f"{again}; rpiomega backup kit"
 
 

@@ -1,4 +1,4 @@
-"""The projects of docs/how-to/dns-dhcp.md and away.md can be deployed as these guides say.
+"""The projects of docs/how-to/popular-apps.md and names.md can be deployed as these guides say.
 
 tests/lab/test_app_address_lab.py runs dnsmasq and a WireGuard server.
 """
@@ -67,7 +67,7 @@ def assert_deploys_replicated(project, guide, heading):
     assert list(replication.problems(site, version, None)) == []
 
     text = (ROOT / "docs/how-to" / guide).read_text()
-    section = text.split(f"\n## {heading}\n")[1].partition("\n## ")[0]
+    section = re.split(r"\n##+ ", re.split(rf"\n##+ {heading}\n", text)[1])[0]
     wanted = permissions.wanted(project, conversion.compose, site, False, {})
     assert set(wanted) == set(re.findall(r"--allow=(\S+)", section))
 
@@ -75,9 +75,9 @@ def assert_deploys_replicated(project, guide, heading):
 @pytest.mark.parametrize(
     ("example", "guide", "heading"),
     [
-        ("pihole-replicated", "dns-dhcp.md", "Pi-hole"),
-        ("dnsmasq", "dns-dhcp.md", "dnsmasq"),
-        ("tailscale", "away.md", "Tailscale"),
+        ("pihole-replicated", "popular-apps.md", "Pi-hole for DNS and DHCP"),
+        ("dnsmasq", "popular-apps.md", "dnsmasq"),
+        ("tailscale", "names.md", "Tailscale"),
     ],
 )
 def test_an_example_can_be_replicated_with_the_permissions_of_its_guide(example, guide, heading, tmp_path):
@@ -92,7 +92,7 @@ def test_wg_easy_can_be_replicated_with_our_override_and_its_page_gets_the_name(
     (tmp_path / "compose.yaml").write_text(yaml.safe_dump(WG_EASY))
     paths = [tmp_path / "compose.yaml", WG_EASY_OVERRIDE]
     project = compose.load(paths, name="vpn", environment={"PATH": os.environ["PATH"]})
-    assert_deploys_replicated(project, "away.md", "WireGuard")
+    assert_deploys_replicated(project, "names.md", "WireGuard")
     assert [route["name"] for route in ingress.Routes(project, {}).extension] == ["vpn"]
 
 

@@ -27,7 +27,7 @@ def test_every_topic_is_listed():
 
 
 def test_a_section_has_its_subsections_and_ends_at_the_next_one():
-    page, section = run("disaster-recovery").stdout, run("disaster-recovery", "restore-the-master").stdout
+    page, section = run("restore").stdout, run("restore", "disaster-recovery").stdout
     assert section.startswith("## ") and "\n### " in section and "\n## " not in section
     assert page.partition(section)[2].startswith("## ")
     assert ".md" not in page
@@ -49,18 +49,18 @@ def found(text):
 @pytest.mark.parametrize(
     ("typed", "topic"),
     [
-        ("postgres", "backup-databases"),
+        ("postgres", "backup"),
         ("restore a file", "restore"),
         ("sd card", "boards"),
         ("why is it slow?", "troubleshooting"),
         ("disk full", "troubleshooting"),
-        ("wifi", "network"),
-        ("ssl", "ingress"),
-        ("vpn", "away"),
-        ("ssh key", "admins"),
+        ("wifi", "boards"),
+        ("ssl", "names"),
+        ("vpn", "names"),
+        ("ssh key", "access"),
         ("how do I add a node", "nodes"),
         ("undo update", "updates"),
-        ("uninstall", "reset"),
+        ("uninstall", "nodes"),
         ("troubleshooting quorum", "troubleshooting"),
     ],
 )
@@ -70,13 +70,39 @@ def test_a_search_finds_the_guide_and_prints_commands_that_open_pages(typed, top
     assert all(run(*words).stdout.startswith("#") for words in results)
 
 
+# Page -> the topics that printed recovery kits and the messages of earlier releases name.
+SUBTOPICS = {
+    "access": "admins firewall stolen-board",
+    "apps": "stacks build files ci site-folder",
+    "architecture": "supervisor reliability",
+    "backup": "backup-disk backup-databases backup-keys backup-repair try backup-rules first-backup",
+    "boards": "network new-router",
+    "commands": "verify input-limits",
+    "compose": "app-rules",
+    "monitoring": "dashboard alert-rules metrics",
+    "names": "ingress address public away ingress-rules",
+    "nodes": "maintenance upgrade reset",
+    "popular-apps": "dns-dhcp computing",
+    "replication": "replication-rules failover",
+    "restore": "restore-rules disaster-recovery rebuild",
+    "salt": "masterless salt-functions",
+    "troubleshooting": "setup-errors",
+    "updates": "update-rules",
+}
+
+
+@pytest.mark.parametrize(("topic", "typed"), [(page, word) for page in SUBTOPICS for word in SUBTOPICS[page].split()])
+def test_a_subtopic_leads_to_its_page(topic, typed):
+    assert topic in [words[0] for words in found(typed)]
+
+
 @pytest.mark.parametrize("typed", ['"', "a OR", "NEAR(x", "let's", "title:x*", "the", "", "é"])
 def test_no_text_is_taken_for_the_syntax_of_a_query(typed):
     assert run(typed).exit_code in (0, 2)
 
 
 def test_a_command_that_is_no_topic_shows_its_options():
-    assert run("rebalance").stdout == CliRunner().invoke(main, ["rebalance", "--help"]).stdout
+    assert run("rebalance").stdout.startswith(CliRunner().invoke(main, ["rebalance", "--help"]).stdout)
 
 
 def test_a_narrow_terminal_cuts_no_table_cell_and_breaks_no_command():

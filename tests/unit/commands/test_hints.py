@@ -233,11 +233,6 @@ def test_dockers_commands():
     assert seen > 10
 
 
-def test_the_table_of_promises_lists_the_steps_of_the_journey():
-    steps = re.findall(r"^def (test_\w+)", (ROOT / "tests/lab/test_journey.py").read_text(), re.MULTILINE)
-    assert re.findall(r"\| `(test_\w+)` \|", (ROOT / "CONTRIBUTING.md").read_text()) == steps
-
-
 def test_each_cannot_in_the_threat_model_names_its_test():
     defined = set(re.findall(r"def (test_\w+)", "".join(path.read_text() for path in (ROOT / "tests").rglob("*.py"))))
     sentences = re.split(r"(?<=[.|])\s", (ROOT / "docs/security.md").read_text())

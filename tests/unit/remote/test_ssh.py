@@ -177,7 +177,7 @@ def test_wrong_user_is_refused_at_once_and_reported(sshd, pool):
     assert time.monotonic() - began < 10
     assert error.kind == "auth"
     assert "nobody-here" in error.message
-    assert "rpiomega help admins" in error.hint
+    assert "rpiomega help access admins" in error.hint
 
 
 def test_a_changed_host_key_stops_everything_and_names_the_file(sshd, pool):

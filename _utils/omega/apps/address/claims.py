@@ -23,7 +23,7 @@ from omega.system.polling import NotYet, TimedOut
 DAEMON_LOCK = f"{layout.APP_ADDRESSES}.lock"
 SETTINGS = "/etc/rpiomega/addresses.json"  # written by salt/apps/addresses.sls
 TIMEOUT = 45.0  # seconds: enough for the address to expire on a former node whose daemon hangs
-HINT = "see `rpiomega help address troubleshooting`"
+HINT = "see `rpiomega help names an-app-waits-for-its-address`"
 NO_DAEMON = "rpiomega-addresses.service is not running"
 NO_LINK = "the node's network is down"
 

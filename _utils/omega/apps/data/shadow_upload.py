@@ -115,7 +115,7 @@ def upload(repository: Repository, arguments: Sequence[str], placeholders: int, 
     summary = summary_of(restic.run(repository, ["backup", *options, *arguments], on_status))
     if summary.get("files_unmodified", 0) < placeholders:
         cause = f"snapshot {snapshot_id(summary)[:8]} lacks the content of files that its parent should have had"
-        raise ResticError("damaged", cause, "see `rpiomega help backup-repair`")
+        raise ResticError("damaged", cause, "see `rpiomega help backup backup-repair`")
     return summary
 
 

@@ -28,7 +28,7 @@ from omega.system.errors import Failure
 from omega.system.service_data import within
 
 PROBE_TIMEOUT = 60  # seconds
-_SPACE_HINT = "free some space on it: see `rpiomega help backup-disk when-the-disk-fails`"
+_SPACE_HINT = "free some space on it: see `rpiomega help backup when-the-disk-fails`"
 # {a bit of Go's fs.FileMode, which restic prints: that bit of chmod(2)}
 _SPECIAL_BITS = {1 << 23: stat.S_ISUID, 1 << 22: stat.S_ISGID, 1 << 20: stat.S_ISVTX}
 _FILE_TYPES = {"dir": stat.S_IFDIR, "file": stat.S_IFREG, "symlink": stat.S_IFLNK, "fifo": stat.S_IFIFO}

@@ -2,7 +2,7 @@
 One version of an app: a resolved Compose file whose images have digests, and whose data is in the app's folder.
 
 The master's record has it, and the app's node has a copy outside the data folder. A version never comes from a worker
-or a backup, so restored or moved data cannot bring privileges with it. docs/explanation/supervisor.md has the design.
+or a backup, so restored or moved data cannot bring privileges with it. docs/explanation/architecture.md has the design.
 """
 
 from __future__ import annotations

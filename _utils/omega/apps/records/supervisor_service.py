@@ -1,4 +1,4 @@
-"""The Swarm service that supervises an app; see docs/explanation/supervisor.md. Pure functions."""
+"""The Swarm service that supervises an app; see docs/explanation/architecture.md. Pure functions."""
 
 from __future__ import annotations
 

@@ -52,7 +52,7 @@ KNOWN_CAUSES = {
     "legacy_iptables": KnownCause(
         r"\(legacy\): can't initialize ip6?tables table \S+ Table does not exist",
         "its image uses legacy iptables, which the kernel lacks or has not loaded",
-        "make it use iptables-nft, because {node} may have only that: `rpiomega help away wireguard` has an example",
+        "make it use iptables-nft, because {node} may have only that: `rpiomega help names wireguard` has an example",
     ),
 }
 CauseName = Annotated[str, schema.Matches("|".join(KNOWN_CAUSES))]

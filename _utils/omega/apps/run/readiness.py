@@ -234,7 +234,7 @@ def _symptom(service: str, state: str, closed: list[Port]) -> Symptom:
 
 
 def _describe_closed(port: Port) -> str:
-    return f"no answer on port {port}, where the previous version answered; see `rpiomega help update-rules ports`"
+    return f"no answer on port {port}, where the previous version answered; see `rpiomega help updates ports`"
 
 
 def inspect_containers(app: App) -> dict[str, Any]:

@@ -28,7 +28,7 @@ DISK = "disk"
 SHARE = "share"
 DEVICE = "device"
 REPLICATION = "rpiomega-replication.service"  # registers its requirements like an app, which cannot have this name
-GUIDE = "see `rpiomega help files when-a-disk-fails`"
+GUIDE = "see `rpiomega help apps when-a-disk-fails`"
 QUICK_TIMEOUT = 3.0  # seconds for a mount to respond, where a wrong verdict stops no app
 VOLUME_FAILURE = "cannot mount a volume"
 # The kernel provides these without any hardware, so every node has them.

@@ -54,7 +54,7 @@ def restore_command(manifest: dict[str, Any], container: BackupContainer | None)
     if not command:
         path = manifest["dump"]["path"]
         hint = (
-            "add the label (see `rpiomega help backup-databases`), "
+            "add the label (see `rpiomega help backup backup-of-databases`), "
             f"or extract the dump with `rpiomega restore file NODE:{path}`"
         )
         raise RestoreError("not_restored", f"the backup is a dump, but the service has no {LABEL} label", hint)

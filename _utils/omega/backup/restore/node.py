@@ -299,7 +299,7 @@ class NodeRestore:
                     self._not_restored(
                         f"volume {name}",
                         "Consul replicates its data from the other servers",
-                        "`rpiomega help disaster-recovery restore-a-consul-snapshot`",
+                        "`rpiomega help restore restore-a-consul-snapshot`",
                     )
                     continue
                 hint = f"rpiomega restore volume {name} --node {self.node}"
@@ -337,7 +337,7 @@ class NodeRestore:
             "swarm": ("replicated by the other managers", "`rpiomega help troubleshooting quorum-lost`"),
             "consul": (
                 "replicated by the other Consul servers",
-                "`rpiomega help disaster-recovery restore-a-consul-snapshot`",
+                "`rpiomega help restore restore-a-consul-snapshot`",
             ),
             "salt": ("restored with the master", "rpiomega replace NODE --from FILE"),
         }

@@ -36,7 +36,7 @@ RPC_TLS, RPC_CONSUL = b"\x03", b"\x00"
 GOSSIP_KEY, CLUSTER = "gossip key", "cluster"  # results of `revocation`
 RESTORE_HINT = (
     "restore /etc/rpiomega/secrets on the master, run `sudo salt '*' saltutil.refresh_pillar` there, then apply again "
-    "(`rpiomega help disaster-recovery restore-the-master`)"
+    "(`rpiomega help restore restore-the-master`)"
 )
 
 

@@ -305,7 +305,7 @@ class Store:
         missing = [name for name in names if not (self.root / name).exists()]
         if missing and (self.root / "consul/nodes").exists():
             cause = f"{self.root / missing[0]} is missing, but this CA has issued node certificates"
-            hint = f"restore it from a backup of {self.root} (`rpiomega help disaster-recovery`)"
+            hint = f"restore it from a backup of {self.root} (`rpiomega help restore disaster-recovery`)"
             raise FileNotFoundError(f"{cause}: {hint}")
         certificate, key = self._pair(*names, lambda: pki.new_ca(cluster))
         renewed = pki.renewed_ca(certificate, key)

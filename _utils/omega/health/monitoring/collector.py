@@ -1,5 +1,5 @@
 """
-Collect the rpiomega_* metrics for node_exporter's textfile collector. `rpiomega help metrics` describes them.
+Collect the rpiomega_* metrics for node_exporter's textfile collector; see `rpiomega help monitoring metrics`.
 
 `run` is a thread of `omega.health.monitoring.consul_health`, which saves the memory of a second interpreter. Each
 source yields samples as (name, labels, value), from the readers that `omega.health.facts` uses. It reads no whole

@@ -1,4 +1,4 @@
-"""Snapshots of Consul and the swarm, taken before an upgrade. docs/how-to/upgrade.md describes how to restore them."""
+"""Snapshots of Consul and the swarm, taken before an upgrade. docs/how-to/troubleshooting.md restores them."""
 
 from __future__ import annotations
 

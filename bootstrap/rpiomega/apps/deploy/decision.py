@@ -145,7 +145,8 @@ def _warnings(spec: Spec, facts: ClusterFacts, node: NodeFacts) -> Iterator[str]
     if spec.project.address in site.network.dns:
         yield f"warning: {spec.project.address} is in network.dns, so the nodes cannot pull images without {facts.name}"
     if not site.ingress.domain and any(key.startswith(PUBLIC_PERMISSION) for key in spec.record.permissions):
-        yield "warning: without ingress.domain, guests cannot resolve a public route (`rpiomega help public`)"
+        guide = "`rpiomega help names make-an-app-public`"
+        yield f"warning: without ingress.domain, guests cannot resolve a public route ({guide})"
     yield from node.warnings
     if isinstance(spec.record, AppRecord):
         yield from replication.warnings(spec.record.version)

@@ -169,7 +169,10 @@ def remember(session: Session, project: Project) -> None:
         session.say(f"{session.site_file}: saved apps.{name}")
     stored = stored_sources.collect(project)
     if stored.omitted:
-        session.say(f"note: the master keeps no copy of {', '.join(stored.omitted)} (`rpiomega help site-folder`)")
+        session.say(
+            f"note: the master keeps no copy of {', '.join(stored.omitted)} "
+            "(`rpiomega help apps work-from-another-computer`)"
+        )
     stored = replace(stored, entry=entry.model_dump_json(), position=list(session.site.apps).index(name))
     required = {project.site_path(path) for path in (*secrets, *sources.roots_of(project)) if _has_content(path)}
     summary = SourceSummary(digest(project, entry), sorted(required - {""}), project.shell_variables)

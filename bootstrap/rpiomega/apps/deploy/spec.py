@@ -308,7 +308,9 @@ def _stack_record(
     if project.replicate not in ("", OFF):
         raise BadInput("only an app can be replicated, not a stack", "see `rpiomega help replication`")
     if project.address:
-        raise BadInput("only an app can have an address, not a stack", "see `rpiomega help address`")
+        raise BadInput(
+            "only an app can have an address, not a stack", "see `rpiomega help names give-an-app-its-own-address`"
+        )
     if wants_auto_update(request.update, project.update, None):
         cause = "only an app can be updated unattended: a failed update of a stack would not get its data back"
         raise BadInput(cause, "add --update off, and use `rpiomega update`")

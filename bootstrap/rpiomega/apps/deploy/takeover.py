@@ -33,7 +33,8 @@ def describe(site: Site, host: str, former: str, versions: Sequence[AppVersion],
     if not serving:
         return []
     command = shlex.join(["rpiomega", "deploy", f"--address={former}", *(f"--name={app}" for app in serving)])
-    heading = f"To keep their ports at {former} (`rpiomega help address`), switch {host} off or renumber it, then run:"
+    guide = "`rpiomega help names take-an-old-hosts-address`"
+    heading = f"To keep their ports at {former} ({guide}), switch {host} off or renumber it, then run:"
     return [heading, *(f"  {line}" for line in (*_moves(serving), command))]
 
 

@@ -19,7 +19,7 @@ from rpiomega.errors import BadInput
 SECTIONS = ("services", "networks", "volumes", "configs", "secrets")
 _TOP_LEVEL_KEYS = (*SECTIONS, "include", "jobs", "name", "version")
 _ASSIGNED_OR_USED = re.compile(r"(?m)^[ \t]*(?:export[ \t]+)?(?P<assigned>[\w.-]+)[ \t]*[=:]|\$\$|\$\{?(?P<used>\w+)")
-LIMITS_HINT = "see `rpiomega help input-limits`"
+LIMITS_HINT = "see `rpiomega help commands input-limits`"
 
 
 def needed(candidates: list[str], suffices: Callable[[list[str]], bool], kept: Sequence[str] = ()) -> list[str]:

@@ -1,4 +1,4 @@
-"""The configuration files of a proxy, within the limits of docs/reference/input-limits.md."""
+"""The configuration files of a proxy, within the limits of docs/reference/commands.md."""
 
 from __future__ import annotations
 

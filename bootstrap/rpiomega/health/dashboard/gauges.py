@@ -16,7 +16,7 @@ HIGH = 1 - limits.DISK_FREE_RATIO  # of a gauge's scale: from here on it is high
 class Metric:
     """A column of the node table.
 
-    :param query: PromQL for the same quantity as `current` returns (docs/reference/metrics.md)
+    :param query: PromQL for the same quantity as `current` returns (docs/how-to/monitoring.md)
     :param format: a format string for a value
     """
 

@@ -47,7 +47,7 @@ def read_password(session: Session) -> str:
     ingress = session.site.ingress
     if not ingress.address or ingress.dashboard == "public":
         cause = "the page has no password" if ingress.address else "the page needs ingress.address"
-        raise BadInput(f"{session.site_file}: {cause}", "see `rpiomega help dashboard`")
+        raise BadInput(f"{session.site_file}: {cause}", "see `rpiomega help monitoring the-dashboard`")
     remote = session.master().remote
     result = remote.run(remote.as_root(shell("cat", f"{layout.SECRETS}/{layout.DASHBOARD_PASSWORD}")))
     if result.returncode:

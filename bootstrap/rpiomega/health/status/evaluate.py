@@ -382,7 +382,7 @@ def _node_list(cluster: ClusterView) -> Iterator[Finding]:
         has_other_id = (reported.node_id or reported.state == "inactive") and node.id != reported.node_id
         if is_unvouched:
             message = f"no manager has vouched for the swarm node with this name ({node.id}), so it gets no tasks"
-            hint = f"if it has just joined: {apply_hint()}; otherwise see `rpiomega help stolen-board`"
+            hint = f"if it has just joined: {apply_hint()}; otherwise see `rpiomega help access a-stolen-board`"
             yield Finding(node.name, "unvouched", "error", message, hint)
         elif not (has_other_id or node.is_former):
             yield from _hostname(cluster, node)

@@ -98,7 +98,9 @@ def over_ssh(site_file: Path, node: SiteNode, remote: Remote, only: str = "") ->
     process, rows = _pytest(arguments + (["-k", only] if only else []), remote.pool.environment())
     if process.returncode not in COMPLETED:
         raise NodeError(
-            f"the checks did not run: {_last_line(process)}", "run them by hand: `rpiomega help verify`", "verify"
+            f"the checks did not run: {_last_line(process)}",
+            "run them by hand: `rpiomega help commands verify-the-nodes`",
+            "verify",
         )
     return rows
 
