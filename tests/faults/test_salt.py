@@ -25,7 +25,7 @@ def _stop(real):
     return paused
 
 
-Store.write_record = _stop(Store.write_record)
+SwarmStore.write_record = _stop(SwarmStore.write_record)
 """
 
 
