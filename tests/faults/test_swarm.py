@@ -138,7 +138,8 @@ def set_cluster(cluster, *arguments):
 
 
 def test_f32_changing_one_setting_preserves_the_others(fault, cluster):
-    defaults = "docker swarm update --cert-expiry 2160h --task-history-limit 5 --max-snapshots 0"
+    expiry = spec(cluster)["CAConfig"]["NodeCertExpiry"]
+    defaults = f"docker swarm update --cert-expiry {expiry}ns --task-history-limit 5 --max-snapshots 0"
     fault.undo_later("settings", lambda: cluster.run(cluster.leading(), defaults, 60))
     cluster.run(cluster.leading(), "docker swarm update --cert-expiry 1000h --max-snapshots 2", 60)
     before = spec(cluster)
