@@ -36,7 +36,7 @@ def set_address(site_file, name, log, options):
         addresses = {other.name: other.address for other in site.nodes.values()}
         Node(remote, on_event).steps([Hostname(name, site.cluster, addresses)], dry_run)
         if "--reboot" in options:
-            reboot(remote, node, on_event)
+            reboot(remote, node)
 
 
 def main(site_file, name, log_file, *options):
