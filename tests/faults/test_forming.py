@@ -52,16 +52,7 @@ def test_f02_the_holder_is_killed_before_recording_its_intent(fault, cluster):
     assert cluster.must_apply(first, sls="swarm")
 
 
-def test_f03_the_holder_dies_between_init_and_ready(fault, cluster):
-    """F03 and F04 share one scenario; each row measures its own part."""
-    both(fault, cluster)
-
-
-def test_f04_the_holder_that_died_returns_and_completes_its_record(fault, cluster):
-    both(fault, cluster)
-
-
-def both(fault, cluster):
+def test_f03_the_holder_dies_between_init_and_ready_and_returns(fault, cluster):
     """Kill the first manager between init and ready, check the others, and restart it."""
     unmade(fault, cluster)
     first, *others = cluster.managers[1:] + cluster.managers[:1]
@@ -80,7 +71,6 @@ def both(fault, cluster):
         assert f"swarm.bootstrap_takeover {first}" in text, (node, text)
     assert set(failures(returned)) == {*others, *cluster.workers}
     assert states(cluster) == {"inactive"}
-    fault.measured["the others refuse after, s"] = refused_after
     fault.begins(f"{first} killed between init and ready, power cut and restored")
     fault.power_on(first)
     cluster.wait_salt(cluster.names)
@@ -88,7 +78,8 @@ def both(fault, cluster):
     assert failures(returned) == {}, failures(returned)
     fault.recovers("all nodes in the one swarm", lambda: not cluster.problems())
     assert ids(cluster) == made == {cluster.record()["cluster_id"]}
-    fault.seconds = refused_after if fault.row["id"] == "F03" else fault.seconds
+    fault.measured |= {"the others refuse after, s": refused_after, "one swarm after its return, s": fault.seconds}
+    fault.seconds = max(refused_after, fault.seconds)
 
 
 def test_f01_all_managers_start_simultaneously(fault, cluster):
