@@ -52,14 +52,11 @@ except OSError:
 """
 
 
-def test_r1_power_of_the_primary(fault, cluster, client):
-    roles = record(cluster)
-    fault.begins("a power cut of the primary that loses unflushed data")
-    assert fail_over(fault, cluster, client, roles, cut(fault, cluster, roles.primary)) <= TIMING.copy * 1.25
-
-
 def test_r1_power_of_the_master_with_both_leaders(fault, cluster, client):
     master = cluster.master
+    if record(cluster).primary == master:  # the move below is checked too
+        cluster.rpiomega("move", APP, "--to", record(cluster).standby, "--yes")
+        await_protection(cluster)
     cluster.rpiomega("move", APP, "--to", master, "--yes")
     assert client.missing() == [] and "replica-kept" not in cluster.findings()
     # A leader that is restarted loses the election, and another manager wins by chance.
@@ -113,7 +110,8 @@ def test_r3_the_old_primary_returns(fault, cluster, client):
     await_protection(cluster)
     copied = client.await_write().time
     fault.begins("a failover, then the power returns")
-    fail_over(fault, cluster, client, roles, since := cut(fault, cluster, roles.primary))
+    since = cut(fault, cluster, roles.primary)
+    assert fail_over(fault, cluster, client, roles, since) <= TIMING.copy * 1.25
     fault.power_on(roles.primary)
     assert await_protection(cluster).standby == roles.primary
     received = int(cluster.run(roles.primary, "cat /sys/class/net/eth0/statistics/rx_bytes").out)
