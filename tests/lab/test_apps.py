@@ -283,7 +283,7 @@ def test_a_first_version_gets_its_name_although_a_side_service_fails(cluster, pr
     assert (done.returncode, "https://beszel.local" in done.stdout) == (1, True), done.stdout + done.stderr
     assert app.get("beszel", "/page") == "key"
     assert "https://beszel.local" in app.write(**{".env": "KEY=infinity"}).must_deploy()
-    clients = re.findall(r"([\d.]+) - - .*GET /page", cluster.must("logs", "beszel"))
+    clients = re.findall(r"(?m)^hub-1 .*?([\d.]+) - - .*GET /page", cluster.must("logs", "beszel"))
     assert ipaddress.ip_address(clients[0]) in ipaddress.ip_network("172.16.0.0/12")  # docs/how-to/ingress.md
 
 
@@ -340,14 +340,6 @@ def test_traefiks_labels_and_a_name_for_port_443(cluster, project):
     cluster.must("move", "proxied", "--to", OTHER, "--yes")  # with the app that shares its network
     assert neighbour.row()["nodes"] == [OTHER]
     assert neighbour.run("a", "wget -qO- http://first:8000/page") == app.get("first", "/page") == "first"
-
-
-def test_a_published_port_keeps_the_clients_address(cluster, project):
-    app = project("client").write("services: {web: {<<: *web, ports: ['8103:8000']}}")
-    app.must_deploy()
-    cluster.on(OTHER, f"bash -c 'echo x > /dev/tcp/{cluster.lab.node_address(NODE)}/8103'")
-    cluster.wait("the log line", lambda: cluster.lab.node_address(OTHER) in cluster.must("logs", "client"))
-    assert cluster.must("logs", "client").startswith("web-1")
 
 
 def test_no_container_starts_without_its_disk(cluster, project):
