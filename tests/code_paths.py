@@ -201,6 +201,7 @@ LONG_FILES = {
     ],
     "lab/test_ingress_lab.py": [
         "salt/acme",
+        "salt/arp",
         "salt/ingress",
         "salt/keepalived",
         "salt/names",
@@ -243,7 +244,7 @@ LONG_FILES = {
         "bootstrap/rpiomega/commands/reset.py",
         "bootstrap/rpiomega/repair/reset.py",
     ],
-    "lab/test_network_stacks.py": ["_utils/omega/board/network", "bootstrap/*/static_address.py", "salt/arp"],
+    "lab/test_network_stacks.py": ["_utils/omega/board/network", "bootstrap/*/static_address.py"],
     "lab/test_new_router.py": ["*/renumber*.py", "bootstrap/*/remote/link_local.py", "bootstrap/*/remote/locate.py"],
     "lab/test_new_release.py": [
         "_utils/omega/board/salt/salt_pip.py",

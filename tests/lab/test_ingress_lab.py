@@ -6,13 +6,15 @@ The tests are steps, in their order. The journey moves the address in a power cu
 import functools
 import json
 import secrets
+from pathlib import Path
 
 import pebble
 import pytest
 import yaml
 from lab_cluster import Cluster
 
-from rpiomega_lab import ingress, vendor
+from omega.system import arp
+from rpiomega_lab import engine, image, ingress, network, vendor
 
 pytestmark = pytest.mark.long
 DOMAIN, CERTIFIED = "certificate.test", "certified"
@@ -50,6 +52,17 @@ systemctl restart rpiomega-names
 until pgrep -f '^avahi-publish.* blog.local'; do sleep 0.05; done
 sleep 0.4
 ip link delete probe0
+"""
+# Follows the source of omega.system.arp. Prints the MAC address of each answer to one request for an address.
+ASK_ARP = """
+import sys
+own_address, address = sys.argv[1:]
+channel = socket.socket(socket.AF_PACKET, socket.SOCK_RAW)
+channel.bind(("eth0", ETHERTYPE))
+channel.send(packet(REQUEST, channel.getsockname()[4], own_address, address))
+for operation, mac, sender, target in filter(None, map(parse, _receive(channel, 2))):
+    if (operation, sender, target) == (REPLY, address, own_address):
+        print(mac.hex(":"))
 """
 
 
@@ -97,6 +110,22 @@ def test_an_app_has_a_name_and_sees_the_clients_address(cluster):
     cluster.wait_for_name("shop.local")
     assert cluster.headers("shop.local")["X-Forwarded-For"] == cluster.lab.address(1)
     assert len(cluster.holders()) == 1
+
+
+def test_on_a_node_only_the_cable_answers_arp_for_its_addresses(cluster, docker):
+    lab, node = cluster.lab, cluster.master
+    if (lab.release, lab.stack) != image.PI_OS:
+        pytest.skip("only Raspberry Pi OS trixie has wlan0")
+    router = docker.containers.get(f"{lab.network}-router")
+    program = Path(arp.__file__).read_text() + ASK_ARP
+
+    def answers(address):
+        return engine.run(router, ["python3", "-c", program, lab.address(2), address]).split()
+
+    assert answers(lab.wlan_address(node)) == [network.mac(lab.wlan_address(node))]
+    assert answers(lab.node_address(node)) == [network.mac(lab.leased_address(node))]
+    cables = [[network.mac(lab.leased_address(name))] for name in cluster.names]
+    assert answers(cluster.address) in cables
 
 
 def test_a_later_stack_with_traefiks_labels_gets_its_name(cluster):

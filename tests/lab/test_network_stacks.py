@@ -14,27 +14,15 @@ from pathlib import Path
 import pytest
 import yaml
 
-from omega.system import arp
 from rpiomega import site
 from rpiomega.remote.node import Node
 from rpiomega.remote.ssh import Pool, Settings
 from rpiomega.setup import static_address
-from rpiomega_lab import engine, image, ingress, lifecycle, network, pi, state
+from rpiomega_lab import engine, image, lifecycle, pi, state
 
 pytestmark = pytest.mark.long
 NODE = "rpiomega-master"
 ROLLBACK = 40  # seconds; enough for a restart of NetworkManager
-# Follows the source of omega.system.arp. Prints the MAC address of each answer to one request for an address.
-ASK_ARP = """
-import sys
-own_address, address = sys.argv[1:]
-channel = socket.socket(socket.AF_PACKET, socket.SOCK_RAW)
-channel.bind(("eth0", ETHERTYPE))
-channel.send(packet(REQUEST, channel.getsockname()[4], own_address, address))
-for operation, mac, sender, target in filter(None, map(parse, _receive(channel, 2))):
-    if (operation, sender, target) == (REPLY, address, own_address):
-        print(mac.hex(":"))
-"""
 
 
 def _chosen():
@@ -361,20 +349,3 @@ def test_no_key_of_the_wifi_is_ever_shown(board):
     assert code == 0, output
     logs = (board.lab.folder / "address.log").read_text()
     assert "correct horse" not in output + logs and "psk" not in output + logs
-
-
-def test_on_a_node_only_the_cable_answers_arp_for_its_addresses(restore_lab, docker):
-    """The setting comes from a Salt state, so this test needs a cluster."""
-    lab = restore_lab("pair")
-    if (lab.release, lab.stack) != image.PI_OS:
-        pytest.skip("only Raspberry Pi OS trixie has wlan0")
-    router = docker.containers.get(f"{lab.network}-router")
-    program = Path(arp.__file__).read_text() + ASK_ARP
-
-    def answers(address):
-        return engine.run(router, ["python3", "-c", program, lab.address(2), address]).split()
-
-    assert answers(lab.wlan_address(NODE)) == [network.mac(lab.wlan_address(NODE))]
-    assert answers(lab.node_address(NODE)) == [network.mac(lab.leased_address(NODE))]
-    cables = [[network.mac(lab.leased_address(node))] for node in lab.node_names()]
-    assert not lab.ingress or answers(lab.address(ingress.HOST)) in cables
