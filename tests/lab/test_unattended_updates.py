@@ -233,9 +233,8 @@ def home(restore_lab):
     home.set_alert_url("ntfy-url", f"{home.phone.url}/{TOPIC}")
     home.edit_site(monitoring={"node": SECOND, "alerts": {"ntfy": "ntfy-url"}}, replication={"size": "1G"})
     home.edit_site(updates={"window": "00:00-00:00", "min_age": 0})
-    home.must("apply")
     usb_disk.attach(home.lab, SECOND)
-    home.must("backup", "init", "--disk", f"{SECOND}:{usb_disk.MOUNT_POINT}")
+    home.must("backup", "init", "--disk", f"{SECOND}:{usb_disk.MOUNT_POINT}")  # it applies the edits too
     home.must("ca", "--out", str(home.lab.ca_file))
     home.on(MASTER, f"systemctl stop {UNIT}.timer")
     yield home
