@@ -245,7 +245,9 @@ def deploy(cluster, folder, stack, version):
     (folder / "Dockerfile").write_text(DOCKERFILE)
     (folder / "compose.yaml").write_text(BUILD_COMPOSE.format(stack=stack, node=NODES[stack]))
     (folder / "version").write_text(version)
-    return cluster.rpiomega("deploy", str(folder / "compose.yaml"), "--yes").returncode
+    done = cluster.rpiomega("deploy", str(folder / "compose.yaml"), "--yes")
+    cluster.wait_for_first_backups(stack)
+    return done.returncode
 
 
 def in_container(cluster, stack, command):

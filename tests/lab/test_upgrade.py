@@ -42,6 +42,7 @@ def cluster(restore_lab):
             f"--publish mode=host,published={port},target=8080 --no-resolve-image {archives.SMOKE} "
             "sh -c 'hostname > /www/index.html; trap \"sleep 2; exit\" TERM; httpd -f -p 8080 -h /www & wait'"
         )
+    cluster.wait_for_first_backups(household.APP)  # `upgrade` refuses a node on which a backup runs
     return cluster
 
 
