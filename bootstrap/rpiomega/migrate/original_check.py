@@ -13,8 +13,8 @@ from omega.apps.migrate.survey import Original
 from omega.apps.model.state import FINISHED, RUNNING
 from omega.apps.run import control
 from omega.plans.cluster import Cluster
+from omega.system.errors import Failure
 from omega.system.service_data import is_system_path, within
-from rpiomega.apps import lock
 from rpiomega.errors import BadInput, ChecksFailed, Refused
 from rpiomega.migrate import cron, importing
 from rpiomega.migrate.examine import ImportRequest
@@ -67,20 +67,18 @@ def start_originals(session: Session, request: ImportRequest) -> None:
     """Start the very containers that an import has stopped, with their names and restart policies.
 
     :raises BadInput: no project is named, or one was not imported from this host
-    :raises Refused: ``still_imported``: the cluster may run its app; ``no_original``
+    :raises Refused: ``still_imported``: the cluster may run its app; ``no_node``: that is unknown; ``no_original``
     """
     if not request.projects:
         raise BadInput("--undo needs the projects", f"name them: rpiomega import {request.host} PROJECT --undo")
     session.require_swarm()
     with importing.connected(session, request) as (cluster, host), contextlib.ExitStack() as locks:
-        records = cluster.query(host.name, originals.read_all)
-        names = _imported_names(host.name, records, request.projects)
+        names = _imported_names(host.name, cluster.query(host.name, originals.read_all), request.projects)
         for name in sorted(set(names)):
-            locks.enter_context(lock.hold(session, name, request.timeout))
-            if records[name].phase != originals.FINISHED:
-                raise Refused("still_imported", f"the import of {name} has not finished", "repeat it without --undo")
-            if cluster.read_record(name) or name in cluster.placement.apps:
-                raise Refused("still_imported", f"the cluster still has the app {name}", f"first: rpiomega rm {name}")
+            locks.enter_context(cluster.lock(name, request.timeout))
+        records = cluster.query(host.name, originals.read_all)  # an import may have held one of the locks
+        for name in _imported_names(host.name, records, names):
+            _require_no_app(cluster, name, records[name])
             if name not in (original.name for original in host.survey.projects):
                 hint = f"create them again from its files, with the values in apps/{name}/compose.import.yaml"
                 raise Refused("no_original", f"{host.name} no longer has the containers of {name}", hint)
@@ -88,6 +86,31 @@ def start_originals(session: Session, request: ImportRequest) -> None:
             cluster.call(host.name, originals.resume, names)
     verb = "would start" if session.dry_run else "started"
     session.say(f"{verb} {', '.join(names)} on {host.name} again; to enable their cron lines, see {importing.GO_BACK}")
+
+
+def _require_no_app(cluster: Cluster, name: str, record: Handover) -> None:
+    """Raise Refused unless it is certain that no node can run the app of an import."""
+    if cluster.read_record(name) or name in cluster.placement.apps:
+        raise Refused("still_imported", f"the cluster still has the app {name}", f"first: rpiomega rm {name}")
+
+    # An import starts an app before it has a record, and `rm` succeeds without the app's node.
+    if record.phase == originals.FINISHED:
+        hint = f"deploy it again, which keeps its data, and then: rpiomega rm {name}"
+    else:
+        hint = f"finish its import by repeating it without --undo, and then: rpiomega rm {name}"
+        if record.node not in cluster.site.addresses:
+            raise Refused("no_node", f"{record.node} may run {name}, but is not in the site file", hint)
+    for node in sorted({record.node, cluster.placement.holder(name)}.intersection(cluster.site.addresses)):
+        if _has_app(cluster, node, name):
+            raise Refused("still_imported", f"{node} still has the app {name}", hint)
+
+
+def _has_app(cluster: Cluster, node: str, name: str) -> bool:
+    try:
+        return cluster.query(node, control.read_state, name) is not None
+    except Failure as error:
+        hint = f"repeat the command when {node} is back; if it is gone for good, see `rpiomega remove --help`"
+        raise Refused("no_node", f"cannot ask {node} whether it still runs {name}: {error.message}", hint) from error
 
 
 def _obstacle(cluster: Cluster, name: str, record: Handover, original: Original | None) -> str:
