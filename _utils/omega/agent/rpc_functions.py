@@ -61,6 +61,7 @@ FUNCTIONS = (
     "omega.apps.migrate.export.locate",
     "omega.apps.migrate.export.survey",
     "omega.apps.migrate.original_data.check_copied",
+    "omega.apps.migrate.originals.read",
     "omega.apps.migrate.originals.read_all",
     "omega.apps.migrate.originals.resume",
     "omega.apps.migrate.originals.set_phase",

@@ -35,6 +35,7 @@ from omega.plans.move_operations import (
 )
 from omega.plans.move_replica import plan_replica_move
 from omega.plans.operations import AssignNode
+from omega.system import routes
 from omega.system.errors import BadInput, Refused
 
 
@@ -104,7 +105,7 @@ def prepare(cluster: Cluster, app: str, target: str, timeout: float) -> Plan:
 def _has_web_ports_of_node(record: AppRecord) -> bool:
     """Return whether an app has port 80 or 443 at its node's own address, as a kept proxy does."""
     ports = [port for service in record.services.values() for port in service.get("ports", [])]
-    return not record.version.address and any(str(port.get("published")) in ("80", "443") for port in ports)
+    return not record.version.address and any(routes.is_web_port(port.get("published")) for port in ports)
 
 
 def _read_records(cluster: Cluster, app: str, target: str) -> dict[str, AppRecord]:

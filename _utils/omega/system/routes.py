@@ -25,6 +25,7 @@ NETWORK, APPS_NETWORK, STACK_NETWORK_PREFIX = "traefik-public", "rpiomega-apps",
 HIDDEN_CONTAINER = {"traefik.enable": "false"}
 ADDRESS_LABEL = "rpiomega.address"  # see omega.apps.model.naming
 INGRESS_STACK = "rpiomega-ingress"  # `ingress.stack` in salt/rpiomega/defaults.yaml
+WEB_PORTS = (80, 443)  # the ingress and an owner's proxy compete for these
 PUBLISHED_PORTS = {80: 5488, 443: 5489}  # Traefik's, on its node: `ingress.ports` in the same file
 HTTP, HTTPS = "web", "websecure"  # the entry points for clients at home or on a VPN
 ENTRY_POINTS = {HTTP: HTTP, HTTPS: HTTPS, "http": HTTP, "https": HTTPS, "web-secure": HTTPS, "secure": HTTPS}
@@ -270,3 +271,8 @@ def host_arguments(rule: str, matchers: tuple[str, ...] = _HOST_MATCHERS) -> lis
             names += [string[1:-1].lower().removesuffix(".") for string in re.findall(_STRING, token["arguments"])]
         negated = groups[-1]
     return names
+
+
+def is_web_port(published: int | str | None) -> bool:
+    """Return whether a published port, such as 80, "80" or "80/tcp", is one of the `WEB_PORTS`."""
+    return str(published).removesuffix("/tcp") in map(str, WEB_PORTS)

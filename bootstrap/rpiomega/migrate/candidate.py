@@ -8,6 +8,7 @@ from typing import Any
 
 from omega.apps.migrate.survey import Original, Survey
 from omega.apps.records.record_store import AppRecord
+from omega.system import routes
 from rpiomega.apps.deploy import listing
 from rpiomega.apps.project.compose import Project
 from rpiomega.migrate.data import DataPath
@@ -66,7 +67,7 @@ class Candidate:
     @property
     def is_proxy(self) -> bool:
         """Whether it publishes port 80 or 443. A proxy may look its targets up only once, so it comes after them."""
-        return any({"80/tcp", "443/tcp"} & set(container.ports) for container in self.original.containers)
+        return any(routes.is_web_port(port) for container in self.original.containers for port in container.ports)
 
     def load(self, site_folder: Path) -> Project:
         """Read the project from a site folder that has its `files`, and keep it as `project`. Raise BadInput."""

@@ -1,4 +1,4 @@
-"""The text of the Compose files that an import writes or changes. Pure functions."""
+"""The text of the Compose files that an import or an export writes or changes. Pure functions."""
 
 from __future__ import annotations
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 
@@ -42,7 +42,9 @@ def import_projects(session: Session, request: ImportRequest) -> None:
     """
     session.require_swarm()
     with connected(session, request) as (cluster, host), tempfile.TemporaryDirectory() as scratch:
-        request = replace(request, projects=_find_projects(host, request.projects))
+        existing = [original.name for original in host.survey.projects]
+        projects = find_projects(host.name, request.projects, existing, "Compose project or standalone container")
+        request = replace(request, projects=tuple(projects))
         session.say(f"reading the projects on {host.name}")
         examination = Examination(cluster, host, request, Path(scratch))
         groups = examination.find_groups()
@@ -85,14 +87,17 @@ def connected(session: Session, request: ImportRequest) -> Iterator[tuple[SshClu
     yield cluster, OldHost(known[0], cluster.call(known[0], survey.read, None, named), is_node=True)
 
 
-def _find_projects(host: OldHost, names: Sequence[str]) -> tuple[str, ...]:
-    """Return the projects for some names of projects or of standalone containers. Raise BadInput."""
-    existing = [original.name for original in host.survey.projects]
-    projects = {name: name if name in existing else standalone.project_name(name) for name in names}
-    if unknown := [name for name, project in projects.items() if project not in existing]:
-        hint = f"it has {', '.join(existing)}" if existing else "start it there with `docker compose up -d`"
-        raise BadInput(f"{host.name} has no Compose project or standalone container {', '.join(unknown)}", hint)
-    return tuple(projects.values())
+def find_projects(host: str, names: Sequence[str], projects: Collection[str], kind: str) -> list[str]:
+    """Return those of a host's `projects` that some names of projects or of standalone containers refer to.
+
+    :param kind: what the `projects` are, for the message
+    :raises BadInput: a name refers to none of them
+    """
+    found = {name: name if name in projects else standalone.project_name(name) for name in names}
+    if unknown := [name for name, project in found.items() if project not in projects]:
+        hint = f"it has {', '.join(projects)}" if projects else "it has none; see `rpiomega help import`"
+        raise BadInput(f"{host} has no {kind} {', '.join(unknown)}", hint)
+    return list(dict.fromkeys(found.values()))
 
 
 def _describe_others(examination: Examination, candidates: Sequence[Candidate]) -> Iterator[str]:
@@ -236,7 +241,7 @@ def _finish(
     handover = candidate.original.handover
     assert candidate.project
     try:
-        if journal := cluster.query(examination.host.name, originals.read_all).get(candidate.name):
+        if journal := cluster.query(examination.host.name, originals.read, candidate.name):
             cluster.call(node, arrival.note_original, candidate.name, journal.stopped_at)
         # Before the checks, because `rm` needs the record.
         plan_deploy(replace(facts, sources={}, removed=None, is_imported=True)).run(current)

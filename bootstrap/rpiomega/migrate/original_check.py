@@ -6,7 +6,7 @@ import contextlib
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 
-from omega.apps.migrate import crontabs, original_data, originals, standalone, survey
+from omega.apps.migrate import crontabs, original_data, originals, survey
 from omega.apps.migrate.original_data import CopiedPath
 from omega.apps.migrate.originals import Handover
 from omega.apps.migrate.survey import Original
@@ -22,6 +22,7 @@ from rpiomega.output.report import aligned
 from rpiomega.remote.session import Session
 
 HEADER = ("PROJECT", "ORIGINAL", "VERDICT")
+IMPORTED = "imported project"
 SAFE = "safe to delete"
 UNKNOWN = "unknown: an earlier release has imported it, and has not recorded what it copied"
 
@@ -35,7 +36,7 @@ def check_originals(session: Session, request: ImportRequest) -> None:
     session.require_swarm()
     with importing.connected(session, request) as (cluster, host):
         records = cluster.query(host.name, originals.read_all)
-        names = _imported_names(host.name, records, request.projects)
+        names = importing.find_projects(host.name, request.projects, records, IMPORTED)
         surveyed = {original.name: original for original in host.survey.projects}
         obstacles = {name: _obstacle(cluster, name, record, surveyed.get(name)) for name, record in records.items()}
         replaced = [name for name, obstacle in obstacles.items() if not obstacle]
@@ -55,14 +56,6 @@ def check_originals(session: Session, request: ImportRequest) -> None:
         raise ChecksFailed
 
 
-def _imported_names(host: str, records: Mapping[str, Handover], given: Sequence[str]) -> list[str]:
-    names = [name if name in records else standalone.project_name(name) for name in given]
-    if unknown := [name for name in names if name not in records]:
-        imported = f"it has the originals of {', '.join(records)}" if records else "it has no originals"
-        raise BadInput(f"{', '.join(unknown)} was not imported from {host}", imported)
-    return names
-
-
 def start_originals(session: Session, request: ImportRequest) -> None:
     """Start the very containers that an import has stopped, with their names and restart policies.
 
@@ -73,11 +66,12 @@ def start_originals(session: Session, request: ImportRequest) -> None:
         raise BadInput("--undo needs the projects", f"name them: rpiomega import {request.host} PROJECT --undo")
     session.require_swarm()
     with importing.connected(session, request) as (cluster, host), contextlib.ExitStack() as locks:
-        names = _imported_names(host.name, cluster.query(host.name, originals.read_all), request.projects)
-        for name in sorted(set(names)):
+        records = cluster.query(host.name, originals.read_all)
+        names = importing.find_projects(host.name, request.projects, records, IMPORTED)
+        for name in sorted(names):
             locks.enter_context(cluster.lock(name, request.timeout))
         records = cluster.query(host.name, originals.read_all)  # an import may have held one of the locks
-        for name in _imported_names(host.name, records, names):
+        for name in importing.find_projects(host.name, names, records, IMPORTED):
             _require_no_app(cluster, name, records[name])
             if name not in (original.name for original in host.survey.projects):
                 hint = f"create them again from its files, with the values in apps/{name}/compose.import.yaml"

@@ -6,25 +6,23 @@ import copy
 import os
 import re
 import shlex
-import sys
 import zlib
 from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import unquote
 
-import yaml
-
 from omega.apps.model import image_names, jobs, naming
 from omega.apps.model.mounts import bound_directory
 from omega.apps.model.trees import Tree, outermost
 from omega.apps.model.version import AppVersion, Forward
 from omega.apps.records.record_store import AppRecord, AppRoutes
-from omega.system import compose_file, files, routes, service_data
+from omega.system import files, routes, service_data
 from omega.system.service_data import within
 from rpiomega.apps.project.compose import DEFAULT_FILES, OVERRIDE_FILES
 from rpiomega.apps.project.jobs import as_written
 from rpiomega.apps.project.names import ALL_ADDRESSES
+from rpiomega.migrate import compose_text
 from rpiomega.site.firewall import INGRESS_PORT
 
 MAIN_FILE = "compose.yaml"
@@ -103,24 +101,9 @@ class PlainProject:
         texts = {}
         if self.pins:
             services = {name: {"image": image} for name, image in self.pins.items()}
-            texts[PINS_FILE] = _PINS_COMMENT + _yaml({"services": services})
-        texts[MAIN_FILE] = _yaml({key: section for key, section in self.compose.items() if section})
+            texts[PINS_FILE] = _PINS_COMMENT + compose_text.dumps({"services": services})
+        texts[MAIN_FILE] = compose_text.dumps({key: section for key, section in self.compose.items() if section})
         return texts
-
-
-class _Dumper(yaml.SafeDumper):
-    """Quotes each text that begins like a number: Compose reads 1e3 and 0o7 as numbers, which PyYAML does not."""
-
-    def represent_str(self, data: str) -> yaml.ScalarNode:
-        style = '"' if data.lstrip("+-.")[:1].isdigit() else None
-        return self.represent_scalar("tag:yaml.org,2002:str", data, style)
-
-
-_Dumper.add_representer(str, _Dumper.represent_str)
-
-
-def _yaml(document: dict[str, Any]) -> str:
-    return yaml.dump(compose_file.escaped(document), Dumper=_Dumper, width=sys.maxsize)
 
 
 def convert(record: AppRecord, surroundings: Surroundings) -> PlainProject:

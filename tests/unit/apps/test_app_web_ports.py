@@ -13,6 +13,7 @@ import pytest
 
 from omega.apps.model.version import Forward
 from omega.apps.run import sockets, urls, web_ports
+from omega.system import routes
 from omega.system.polling import NotYet
 
 PAGE = "HTTP/1.0 200 OK\r\nContent-Type: text/html"
@@ -123,3 +124,8 @@ def test_only_the_containers_own_ports_count_and_none_on_loopback(tmp_path, monk
             (process / f"fd/{descriptor}").symlink_to(os.readlink(f"/proc/self/fd/{descriptor}"))
         assert sockets.listening_ports("abc123") == [own.getsockname()[1]]
         assert sockets.listening_ports("def456") == []
+
+
+def test_a_web_port_is_recognized_as_compose_the_engine_and_a_survey_write_it():
+    assert all(map(routes.is_web_port, (80, 443, "80", "443", "80/tcp", "443/tcp")))
+    assert not any(map(routes.is_web_port, (None, "", 8080, "8443/tcp", "443/udp")))

@@ -17,7 +17,7 @@ from omega.apps.records.record_store import AppRecord, AppRoutes
 from omega.apps.run import control
 from rpiomega.apps.project import app, compose
 from rpiomega.errors import NodeError, Refused, Stopped
-from rpiomega.migrate import export, plain_project
+from rpiomega.migrate import compose_text, export, plain_project
 from rpiomega.migrate.export_copy import ExportCopy
 from rpiomega.migrate.plain_project import Surroundings
 from rpiomega.remote.session import Session
@@ -189,3 +189,10 @@ def test_what_the_firewall_has_restricted_is_on_loopback(record, allow, expected
     is_restricted = functools.partial(Firewall(allow=allow).restricts, lan=IPv4Network("192.168.1.0/24"))
     _, document = convert(routed, is_restricted=is_restricted)
     assert [port.get("host_ip") for port in document["services"]["web"]["ports"]] == expected
+
+
+def test_an_export_quotes_texts_as_an_import_does(record):
+    values = {"A": "1e3", "B": "0o7", "C": "_1e3", "D": "a b", "E": "no", "F": "two\nlines"}
+    project, document = convert(record(environment=values))
+    assert document["services"]["web"]["environment"] == values
+    assert project.texts()["compose.yaml"] == compose_text.dumps(document)

@@ -10,6 +10,7 @@ from urllib.parse import parse_qs, urlsplit
 import pytest
 from simulated_docker import SimulatedNode, version_of
 
+from omega.agent import rpc_functions
 from omega.apps.data import store
 from omega.apps.data.model import ASIDE
 from omega.apps.migrate import answers, arrival, original_data, originals
@@ -236,3 +237,10 @@ def test_a_copied_path_that_a_share_or_a_cron_job_names_is_not_safe_to_delete():
     users = {"/srv/shop/scans": "Samba", "/srv/shop/certs/key.pem": "the cron job", "/srv/shop/db2": "NFS"}
     objections = [item.objection for item in original_check.with_users(copied, users)]
     assert objections == ["", "Samba uses it", "the cron job uses it"]
+
+
+def test_the_record_of_one_project_is_read_despite_a_damaged_one(engine):
+    originals.stop({"shop": []}, "pi1", {})
+    Path(layout.ORIGINALS, "wiki.json").write_text("{")
+    assert f"{originals.__name__}.read" in rpc_functions.FUNCTIONS
+    assert originals.read("shop").node == "pi1"

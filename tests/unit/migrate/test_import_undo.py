@@ -10,7 +10,7 @@ from omega.apps.migrate.originals import FINISHED, HANDED_OVER, STOPPED, Handove
 from omega.apps.migrate.survey import Original, Survey
 from omega.apps.model.state import AppState
 from omega.apps.run import control
-from rpiomega.errors import NodeError, Refused
+from rpiomega.errors import BadInput, NodeError, Refused
 from rpiomega.migrate import importing, original_check
 from rpiomega.migrate.candidate import OldHost
 from rpiomega.migrate.examine import ImportRequest
@@ -107,3 +107,11 @@ def test_the_journal_is_read_again_after_another_import_has_released_the_lock(cl
     cluster.journal_after_lock = Handover(HANDED_OVER, "pi2")
     cluster.states["pi2"] = AppState()
     assert cluster.refusal(FINISHED) == "still_imported"
+
+
+def test_a_container_is_named_as_for_its_import_and_an_unknown_one_as_it_was_typed(cluster):
+    cluster.undo(FINISHED, "Shop", "shop")
+    assert cluster.started == ["shop"]
+    with pytest.raises(BadInput, match=r"My\.Wiki") as raised:
+        cluster.undo(FINISHED, "My.Wiki")
+    assert "shop" in raised.value.hint

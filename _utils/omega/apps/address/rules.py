@@ -19,7 +19,6 @@ from omega.system import process, routes
 
 TABLE = "ip rpiomega_addresses"
 TIMEOUT = 30  # seconds
-WEB_PORTS = ("80", "443")
 PROTOCOLS = ("tcp", "udp", "sctp")
 EPHEMERAL_PORTS = "32768-60999"  # the default of net.ipv4.ip_local_port_range
 # Docker's destination NAT has the priority -100, and the first translation wins.
@@ -83,7 +82,9 @@ def _rules(claim: AddressClaim, node: NodeSettings, lan: Interface) -> Iterator[
     """Yield the rules of an address, each after the name of its chain."""
     subnet = str(ipaddress.ip_network((node.address, lan.prefix), strict=False))
     new = f"ct state new ct original ip daddr {claim.address}"
-    web_ports = [port for port in WEB_PORTS if claim.has_routes and port not in claim.ports.get("tcp", [])]
+    web_ports = [
+        port for port in map(str, routes.WEB_PORTS) if claim.has_routes and port not in claim.ports.get("tcp", [])
+    ]
 
     for protocol in PROTOCOLS:
         ports = list(filter(_is_port_or_range, claim.ports.get(protocol, [])))

@@ -21,7 +21,7 @@ from omega.apps.model.naming import APP_LABEL, PROJECT_LABEL
 from omega.apps.model.trees import Tree
 from omega.apps.run import docker_api, runtime
 from omega.apps.run.docker_api import engine
-from omega.system import files, mounts, service_data
+from omega.system import files, mounts, routes, service_data
 from omega.system.layout import KEPT_ON_DISK
 from omega.system.schema import Matches, Name
 from omega.system.service_data import NETWORK_FILE_SYSTEMS, bound_folder, has_content, within
@@ -269,7 +269,7 @@ def _is_an_app(details: dict[str, Any], inventory: _Inventory) -> bool:
     """Return whether its owner would expect a running standalone container to move without being named."""
     host = details["HostConfig"]
     is_linked = host.get("Links") or inventory.linked_from[details["Id"]]
-    is_proxy = {"80/tcp", "443/tcp"}.intersection(_published(details))
+    is_proxy = any(map(routes.is_web_port, _published(details)))
     manages_docker = any(mount.get("Source", "").endswith("/docker.sock") for mount in details["Mounts"])
     return not (host.get("AutoRemove") or is_linked or is_proxy or manages_docker)
 

@@ -6,11 +6,10 @@ from dataclasses import dataclass
 from typing import Any
 
 from omega.apps.run.runtime import App
-from omega.system import process
+from omega.system import process, routes
 
 TIMEOUT = 30  # seconds
 MAX_ERROR = 300  # characters
-WEB_PORTS = (80, 443)
 NO_SUCH_PROGRAM = (126, 127)  # exit codes of `docker exec`
 
 
@@ -42,4 +41,4 @@ def reload_proxy(name: str) -> Reload:
 def _has_web_port(container: dict[str, Any]) -> bool:
     if container["HostConfig"]["NetworkMode"] == "host":
         return True
-    return any(port.get("PublicPort") in WEB_PORTS for port in container.get("Ports") or [])
+    return any(routes.is_web_port(port.get("PublicPort")) for port in container.get("Ports") or [])

@@ -15,7 +15,7 @@ from omega.plans.cluster import Cluster
 from omega.system import routes
 from rpiomega.apps.project import names
 from rpiomega.apps.project.compose import Project
-from rpiomega.apps.project.names import INGRESS_PORTS, NONE, NameCandidate, NamePlan
+from rpiomega.apps.project.names import NONE, NameCandidate, NamePlan
 from rpiomega.errors import Refused
 
 PAGES_TIMEOUT = 60  # seconds for further pages to open, in an app that has a name
@@ -128,7 +128,7 @@ class PortSearch:
         """Name several pages. One of them gets the app's name only if it stands for the app, or that is required."""
         plan = self.plan
         usable = [choice for choice in choices if choice in allowed or not choice.candidate.is_private]
-        displaced = [choice for choice in usable if choice.candidate.published in INGRESS_PORTS]
+        displaced = [choice for choice in usable if choice.candidate.published in routes.WEB_PORTS]
         main = displaced + [choice for choice in allowed if choice.found.service in plan.main_services]
         main = [choice for choice in main if choice in usable]
         if plan.is_required:
@@ -193,7 +193,9 @@ class PortSearch:
 
         distinct: dict[tuple[str, int], _Choice] = {}
         for choice in choices:
-            site = 80 if choice.found.port in INGRESS_PORTS else choice.found.port  # the same one, with and without TLS
+            site = (
+                80 if choice.found.port in routes.WEB_PORTS else choice.found.port
+            )  # the same one, with and without TLS
             distinct.setdefault((choice.found.service, site), choice)
         return list(distinct.values())
 

@@ -25,7 +25,6 @@ from rpiomega.errors import BadInput
 from rpiomega.site import Site
 
 NONE = routes.NONE  # `--ingress none`
-INGRESS_PORTS = (80, 443)
 ALL_ADDRESSES = ("", "0.0.0.0", "::")
 # These name a role in an app. They would mean nothing on the home screen, and many files have them.
 MAIN_ROLES = ("app", "web", "www", "frontend", "ui", "webui", "webserver", "server", "main", "nginx", "proxy")
@@ -290,7 +289,7 @@ def _plan_app_name(project: Project, facts: NameFacts) -> NamePlan:
     displaced = []  # without a name, nothing would reach these
     if not facts.keeps_ingress_ports:
         unrouted = [item for item in candidates if not ingress.is_routed(project, item.service)]
-        displaced = [item for item in _without_pages(unrouted, facts) if item.published in INGRESS_PORTS]
+        displaced = [item for item in _without_pages(unrouted, facts) if item.published in routes.WEB_PORTS]
         project = _without_ingress_ports(project)
 
     if not _wants_app_name(project, facts, name, displaced):
@@ -366,7 +365,7 @@ def own_names(project: Project, domain: str) -> set[str]:
 
 def ingress_ports(service: dict[str, Any]) -> list[dict[str, Any]]:
     """Return the entries of a service's `ports` that a name replaces."""
-    return [port for port in _tcp_ports(service) if _published(port) in INGRESS_PORTS]
+    return [port for port in _tcp_ports(service) if _published(port) in routes.WEB_PORTS]
 
 
 def _known_port(
@@ -410,7 +409,7 @@ def _may_have_name(service: dict[str, Any]) -> bool:
 def _offered(project: Project, services: Mapping[str, dict[str, Any]], facts: NameFacts) -> list[NameCandidate]:
     offered = [candidate for key in services for candidate in _offered_by(project, key, facts)]
     backends = {key for service in services.values() for key in service.get("depends_on", {})}
-    return sorted(offered, key=lambda item: (item.published not in INGRESS_PORTS, item.service in backends))
+    return sorted(offered, key=lambda item: (item.published not in routes.WEB_PORTS, item.service in backends))
 
 
 def _network_owner(services: Mapping[str, dict[str, Any]], key: str) -> str:
@@ -432,7 +431,7 @@ def _offered_by(project: Project, key: str, facts: NameFacts) -> list[NameCandid
 def _is_private(port: dict[str, Any], facts: NameFacts) -> bool:
     if port.get("host_ip", "") not in ALL_ADDRESSES:
         return True
-    if _published(port) in INGRESS_PORTS and not facts.keeps_ingress_ports:  # the name replaces it
+    if _published(port) in routes.WEB_PORTS and not facts.keeps_ingress_ports:  # the name replaces it
         return False
     return any(map(facts.is_restricted, _node_ports(port)))
 

@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from omega.system import routes
 from omega.system.service_data import within
 from omega.system.small_files import MAX_SIZE
 from rpiomega.apps.project.compose import Project, all_labels
@@ -121,8 +122,8 @@ class ProjectService:
     def web_ports(self) -> set[int]:
         """The ports in the container that get the requests to the ports 80 and 443 of its machine."""
         if self.is_on_host_network:
-            return {80, 443}
-        return {target for published, target in self.published.items() if published in (80, 443)}
+            return set(routes.WEB_PORTS)
+        return {target for published, target in self.published.items() if routes.is_web_port(published)}
 
     def target_port(self, published: int) -> int:
         """Return the port in the container that gets the requests to a TCP port of its machine, or 0."""
@@ -131,7 +132,7 @@ class ProjectService:
     @property
     def web_address(self) -> str:
         """An address to which its port 80 or 443 is restricted, or ""."""
-        ports = [port for port in self.service.get("ports", []) if str(port.get("published")) in ("80", "443")]
+        ports = [port for port in self.service.get("ports", []) if routes.is_web_port(port.get("published"))]
         return max({port.get("host_ip") or "" for port in ports} - {"0.0.0.0", "::"}, default="")
 
     @functools.cached_property
