@@ -27,6 +27,7 @@ _NAMES = "sun|mon|tue|wed|thu|fri|sat|jan|feb|mar|apr|may|jun|jul|aug|sep|oct|no
 _CRON_SCHEDULE = re.compile(rf"(?i)@[a-z]{{1,10}}|([0-9*,/ -]|{_NAMES}){{1,100}}")
 _CALENDAR = re.compile(r"[\w*,/:.~ -]{1,100}", re.ASCII)
 _STARTS = {"up", "start", "restart", "create"}
+_OTHER_PROJECT = "its project is not a part of this import"
 _REWRITE = "write it as a job, and remove it"
 
 
@@ -56,7 +57,7 @@ class CronImport:
             try:
                 understood = understand(entry, self._host.survey.projects)
                 if obstacle or understood.project not in by_name:
-                    raise NotUnderstood(obstacle or "its project is not imported")
+                    raise NotUnderstood(obstacle or _OTHER_PROJECT)
                 self._jobs[index] = (_add_job(by_name[understood.project], understood.job), understood)
             except NotUnderstood as error:
                 self._obstacles[index] = str(error)
@@ -73,41 +74,47 @@ class CronImport:
             return f"{self._host.name} has another time zone than {others[0]}"
         return "" if zones else "no node has reported its time zone"
 
-    def lines(self, candidates: Sequence[Candidate]) -> list[str]:
-        """Return the table's part on the entries, for the projects that can be imported."""
+    def lines(self, candidates: Sequence[Candidate], earlier: Sequence[Candidate]) -> list[str]:
+        """Return the table's part on the entries, for the projects that can be imported, and those imported earlier."""
         possible = [candidate for candidate in candidates if not candidate.problems]
-        lines = [line for index in range(len(self.found.entries)) for line in self._describe(index, possible)]
+        indexes = range(len(self.found.entries))
+        lines = [line for index in indexes for line in self._describe(index, possible, earlier)]
         lines += [f"NOT READ: {path} ({cause}); check what it runs" for path, cause in self.found.unread.items()]
         if not (possible and lines):
             return []
         return ["", f"Scheduled on {self._host.name} ({HELP}):", *(f"  {line}" for line in lines)]
 
-    def _describe(self, index: int, candidates: Sequence[Candidate]) -> Iterator[str]:
+    def _describe(self, index: int, candidates: Sequence[Candidate], earlier: Sequence[Candidate]) -> Iterator[str]:
         entry = self.found.entries[index]
+        names = {candidate.name for candidate in candidates}
         if index in self._jobs:
             name, understood = self._jobs[index]
-            if any(candidate.name == understood.project for candidate in candidates):
+            if understood.project in names:
                 yield f"{label(entry)}: becomes the job {name} of {understood.project}, and is commented out"
                 if understood.needs_terminal:
                     yield "  with -it, the line has failed under cron; the job will run"
                 return
-        projects = _projects_of(entry, self._host.survey.projects)
-        affected = [candidate for candidate in candidates if candidate.name in projects]
-        if entry.job_of and not affected:
+        if entry.job_of and entry.job_of not in names:
             return
         if entry.job_of:
             yield f"{label(entry)}: DOES NOT RUN: an earlier import has commented it out; restore it, or write a job"
-        elif any("prune" in words and words[0] in ("system", "container") for words in entry.mentions.commands):
+        else:
+            yield from self._describe_effects(entry, [*candidates, *earlier])
+        if entry.kind == LINE and names.intersection(_projects_of(entry, self._host.survey.projects)):
+            yield f"  it is no job, because {self._obstacles.get(index, _OTHER_PROJECT)}"
+
+    def _describe_effects(self, entry: Entry, imported: Sequence[Candidate]) -> Iterator[str]:
+        """Yield what an entry that stays active does, once these projects are apps."""
+        projects = _projects_of(entry, self._host.survey.projects)
+        affected = [candidate for candidate in imported if candidate.name in projects]
+        if any("prune" in words and words[0] in ("system", "container") for words in entry.mentions.commands):
             yield f"{label(entry)}: WOULD DELETE the stopped originals; disable it until you trust the apps"
         elif projects and not affected:
             yield f"{label(entry)}: stays, with {', '.join(projects)}"
         elif not projects:
             yield f"{label(entry)}: stays; it mentions Docker, but no project by name: check what it needs"
         for candidate in affected:
-            if not entry.job_of:
-                yield f"{label(entry)}: {_effect(entry, candidate, candidate.node == self._host.name)}"
-        if affected and entry.kind == LINE:
-            yield f"  it is no job, because {self._obstacles.get(index, 'its project is not imported')}"
+            yield f"{label(entry)}: {_effect(entry, candidate, candidate.node == self._host.name)}"
 
     def comment_out(self, app: str) -> None:
         """Disable the lines that have become jobs of an app, which has taken over for good."""

@@ -121,6 +121,15 @@ class Examination:
         phase = original.handover.phase
         return phase == originals.FINISHED or (phase == originals.HANDED_OVER and is_listed)
 
+    def imported_earlier(self) -> list[Candidate]:
+        """Return the projects that are apps already, each with its present node and the data that was copied."""
+        earlier = []
+        for original in self.host.survey.projects:
+            if original.handover and self.is_imported(original):
+                copied = [data.DataPath(path, path) for path in original.handover.copied or ()]
+                earlier.append(Candidate(original, node=self.cluster.placement.holder(original.name), data=copied))
+        return earlier
+
     # -- what the projects depend on -----------------------------------------------------------------------
 
     def _index_writers(self, projects: Collection[Original]) -> dependencies.Writers:

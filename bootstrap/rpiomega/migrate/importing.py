@@ -51,7 +51,7 @@ def import_projects(session: Session, request: ImportRequest) -> None:
         candidates = [candidate for group in groups for candidate in group]
         session.say(*_describe_others(examination, candidates))
         session.say(*table.lines(host, candidates, cluster.site, request.details))
-        session.say(*examination.proxy_lines, *examination.cron.lines(candidates))
+        session.say(*examination.proxy_lines, *examination.cron.lines(candidates, examination.imported_earlier()))
 
         left = [candidate.name for candidate in candidates if candidate.problems]
         possible = [group for group in groups if not any(candidate.problems for candidate in group)]
@@ -146,18 +146,25 @@ def _import_all(examination: Examination, groups: Sequence[Group]) -> list[str]:
         except Failure as error:
             session.warn(f"error: {error}", *getattr(error, "__notes__", []))
             failed += [candidate.name for candidate in group if not candidate.is_finished]
-    done = [candidate.name for group in groups for candidate in group if candidate.name not in failed]
-    if done:
-        host = examination.host.name
-        session.say("", f"imported: {', '.join(done)}; the originals stay on {host}, stopped (`rpiomega help import`)")
-        session.say(f"before you delete any of their data: rpiomega import {examination.request.host} --check")
-    if done and not examination.host.is_node:
-        earlier = [item.name for item in examination.host.survey.projects if examination.is_imported(item)]
-        records = examination.cluster.read_app_records()
-        nodes = {name: records[name].node for name in (*earlier, *done) if name in records}
-        versions = [records[name].version for name in nodes]
-        session.say(*takeover.describe(session.site, host, examination.host.address, versions, nodes))
+    if done := [candidate for group in groups for candidate in group if candidate.name not in failed]:
+        session.say(*_closing_lines(examination, done))
     return failed
+
+
+def _closing_lines(examination: Examination, done: Sequence[Candidate]) -> Iterator[str]:
+    """Yield what was imported, and what is left for the owner to do."""
+    host = examination.host
+    earlier = examination.imported_earlier()
+    names = ", ".join(candidate.name for candidate in done)
+    yield ""
+    yield f"imported: {names}; the originals stay on {host.name}, stopped (`rpiomega help import`)"
+    yield from table.open_findings(done, examination.cron.lines(done, earlier))
+    yield f"before you delete any of their data: rpiomega import {examination.request.host} --check"
+    if not host.is_node:
+        records = examination.cluster.read_app_records()
+        nodes = {item.name: records[item.name].node for item in (*earlier, *done) if item.name in records}
+        versions = [records[name].version for name in nodes]
+        yield from takeover.describe(examination.cluster.session.site, host.name, host.address, versions, nodes)
 
 
 def _check_host_names(session: Session, imported: Sequence[Candidate]) -> Iterator[str]:

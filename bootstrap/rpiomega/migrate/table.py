@@ -1,8 +1,9 @@
-"""What `rpiomega import` shows before it asks: all details, or a summary that names or counts each of them."""
+"""What `rpiomega import` shows before it asks, in detail or as a summary, and the findings that it repeats."""
 
 from __future__ import annotations
 
 import itertools
+import re
 from collections.abc import Collection, Iterator, Sequence
 
 from omega.apps.data.storage import UNKNOWN_SIZE
@@ -18,6 +19,8 @@ from rpiomega.output.report import aligned
 HEADER = ("PROJECT", "NODE", "NAMES", "MOUNT", "SIZE", "DATA")
 MAX_DETAILS = 30  # lines; more are summarized
 MAX_SUBJECTS = 2  # of one project in a line of the summary
+# A finding begins with a verdict in capitals, such as NOT COPIED or WILL FAIL; a subject may precede it.
+_FINDING = re.compile(r"(^|: )[A-Z]{3,} [A-Z]{3,}\b")
 
 
 def lines(host: OldHost, candidates: Sequence[Candidate], site: SiteFacts, details: bool = False) -> Iterator[str]:
@@ -36,6 +39,17 @@ def lines(host: OldHost, candidates: Sequence[Candidate], site: SiteFacts, detai
         names = ", ".join(container.name for container in host.survey.loose)
         yield ""
         yield f"These containers have no Compose project, and stay as they are unless you name them: {names}"
+
+
+def open_findings(imported: Sequence[Candidate], cron_lines: Sequence[str]) -> list[str]:
+    """Return the lines that repeat the plan's findings after an import, which has resolved none of them."""
+    texts = []
+    for candidate in imported:
+        texts += [f"{candidate.name}: {label}: {LEFT}" for label in candidate.left]
+        texts += [f"{candidate.name}: {note}" for note in dict.fromkeys(candidate.notes)]
+    texts += [line.strip() for line in cron_lines]
+    findings = [f"  {text}" for text in texts if _FINDING.search(text)]
+    return ["these findings still need your attention:", *findings] if findings else []
 
 
 def _details(candidates: Sequence[Candidate], site: SiteFacts) -> Iterator[str]:

@@ -31,6 +31,7 @@ class Host:
         self.home = f"{root}/home/pi"
         self.folder = f"{self.home}/cloud"
         self.node_zone = "UTC0"
+        self.earlier = []
         self.site = SimpleNamespace(addresses={"pi1": ""}, remote=[])
         self.write("home/pi/cloud/app/file", "")
         mounts = [Mount("/data", True, f"{self.folder}/app")]
@@ -66,7 +67,7 @@ class Host:
         host = OldHost("old", Survey([self.original, self.wiki]), is_node=is_in_place)
         self.cron = cron.CronImport(self, host, "", keeps_lines)
         self.cron.add_jobs([candidate])
-        self.text = "\n".join(self.cron.lines([candidate])).replace(str(self.root), "")
+        self.text = "\n".join(self.cron.lines([candidate], self.earlier)).replace(str(self.root), "")
         return candidate.override.get("x-jobs", {})
 
 
@@ -194,6 +195,32 @@ def test_exactly_the_jobs_are_commented_out_and_a_repeated_import_finds_them_aga
     assert [path.read_bytes() for path in (host.root / "originals").iterdir()] == [before]
     assert host.examine(keeps_lines=True) == {}
     assert "DOES NOT RUN" in host.text
+
+
+@pytest.mark.parametrize(
+    ("command", "node", "effect"),
+    [
+        ("docker compose -p wiki up -d", "old", "WOULD START the original of wiki"),
+        ("docker exec wiki dump > dump.sql", "pi1", "WILL FAIL"),
+        ("docker exec wiki dump", "pi1", "WILL FAIL"),
+        ("docker exec wiki dump", "old", "goes on working"),
+        ("tar cf /backup/a.tar 'HOME/my wiki'", "pi1", "WOULD USE THE OLD COPY"),
+    ],
+)
+def test_a_later_import_says_what_a_line_does_to_an_earlier_project(host, command, node, effect):
+    host.earlier = [Candidate(host.wiki, node=node, data=[DataPath(f"{host.wiki.folder}/db", "db")])]
+    host.write("home/pi/my wiki/db/file", "")
+    host.write(SPOOL, f"@daily {command.replace('HOME', host.home)}\n")
+    host.examine()
+    assert effect in host.text
+    assert "not imported" not in host.text
+
+
+def test_a_line_that_is_a_job_of_an_earlier_project_is_not_listed_for_another_that_it_mentions(host):
+    host.earlier = [Candidate(host.wiki, node="pi1")]
+    host.write(SPOOL, f"# now a job of the rpiomega app wiki: @daily docker exec wiki scan {host.folder}/app\n")
+    host.examine()
+    assert host.text == ""
 
 
 def test_a_line_that_was_edited_after_the_question_is_not_touched(host):

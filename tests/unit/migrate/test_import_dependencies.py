@@ -26,7 +26,7 @@ from rpiomega.apps import records
 from rpiomega.apps.deploy import listing
 from rpiomega.apps.project.app import convert
 from rpiomega.errors import BadInput
-from rpiomega.migrate import table
+from rpiomega.migrate import importing, table
 from rpiomega.migrate.candidate import OldHost
 from rpiomega.migrate.data import COPIED, STAYS
 from rpiomega.migrate.examine import Examination, ImportRequest
@@ -49,6 +49,7 @@ class Home:
         self.writers = {}
         self.app_sources = []
         self.links = {}
+        self.deployed = {}
 
     def add(self, name, volumes=(), network="", environment=(), **fields):
         folder = f"{STACKS}/{name}"
@@ -82,13 +83,16 @@ class Home:
 
     def examine(self, node, **options):
         """Return {name: candidate}."""
-        cluster = SimpleNamespace(query=self.answer, call=self.answer, read_records=dict, session=None, site=SITE)
+        cluster = SimpleNamespace(query=self.answer, call=self.answer, read_records=self.deployed.copy, site=SITE)
+        cluster.session = SimpleNamespace(site=SimpleNamespace(apps={}))
         cluster.placement = SimpleNamespace(holder=str, apps=[])
+        cluster.query_available = lambda *_: {}
         networks = {name: "bridge" for item in self.projects for name in item.containers[0].networks}
         found = Survey(self.projects, self.loose, networks={**networks, "bridge": "bridge", "lan": "macvlan"})
         self.host = OldHost("old", found, is_node=True, address="10.0.0.1")
         scratch = self.folder / f"scratch-{len(list(self.folder.iterdir()))}"
-        groups = Examination(cluster, self.host, ImportRequest("old", node=node, **options), scratch).find_groups()
+        self.examination = Examination(cluster, self.host, ImportRequest("old", node=node, **options), scratch)
+        groups = self.examination.find_groups()
         return {candidate.name: candidate for group in groups for candidate in group}
 
 
@@ -259,3 +263,31 @@ def test_a_short_text_has_all_details(home):
     home.add("paper", ["./consume:/consume", "./db:/db"])
     candidates = list(home.examine("pi1").values())
     assert "./db" in "".join(table.lines(home.host, candidates, SITE))
+
+
+def test_the_closing_lines_repeat_the_findings_of_the_imported_projects(home, monkeypatch):
+    for name in ("blog", "paper", "wiki"):
+        home.add(name, ["./db:/db"], unsaved=[f"/app/{name}.db"])
+        home.projects[-1] = replace(home.projects[-1], idle_volumes=[f"{name}_dumps"])
+    home.projects[0] = replace(home.projects[0], handover=originals.Handover(originals.FINISHED, "pi1"))
+    home.deployed = {"blog": SimpleNamespace(node="pi1")}
+    groups = [[candidate] for candidate in home.examine("pi1").values()]
+    for name in ("blog", "paper", "wiki"):
+        mentions = crontabs.Mentions(commands=[["exec", f"{name}-web-1"]])
+        entry = crontabs.Entry(crontabs.TIMER, f"/units/{name}.timer", schedule="daily", mentions=mentions)
+        home.examination.cron.found.entries.append(entry)
+
+    def import_group(_examination, group):
+        if group[0].name == "wiki":
+            raise BadInput("it has failed")
+        group[0].is_finished = True
+
+    said = []
+    vars(home.examination.cluster.session).update(say=lambda *lines: said.extend(lines), warn=lambda *_: None)
+    monkeypatch.setattr(importing, "_import_group", import_group)
+    assert importing._import_all(home.examination, groups) == ["wiki"]
+    closing = "\n".join(said).partition("imported: paper")[2]
+    assert re.search("paper.*NOT COPIED.*/app/paper.db", closing)
+    assert re.search("paper_dumps.*NOT COPIED", closing)
+    assert re.findall(r"(\w+)\.timer.*WILL FAIL", closing) == ["blog", "paper"]
+    assert "wiki" not in closing
