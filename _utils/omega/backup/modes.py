@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from omega.apps.model import owner_labels
 from omega.apps.model.naming import APP_LABEL
 from omega.apps.model.ownership import LIBRARY, uses_of, writers_of
 from omega.backup.facts import BackupContainer, BackupFacts, Volume, is_bind, volume_path
@@ -13,8 +14,7 @@ from omega.repository import manifest
 from omega.system import dockerd, service_data
 from omega.system.service_data import is_anonymous
 
-LABEL = "rpiomega.backup"
-MODES = ("dump", "pause", "hot")  # in order of precedence, if the containers of a volume disagree
+LABEL = owner_labels.BACKUP
 DEFAULT_MODE = "pause"
 
 
@@ -103,8 +103,8 @@ def _requested_mode(
     """Return (mode, warnings) according to the site file and the labels.
 
     The site file takes precedence over the volume's label, and that over its containers' labels. If containers
-    disagree, the first mode in MODES wins; `no` applies only if all labelled containers agree. An invalid value counts
-    as DEFAULT_MODE and produces a warning.
+    disagree, the first of BACKUP_MODES wins; `no` applies only if all labelled containers agree. An invalid value
+    counts as DEFAULT_MODE and produces a warning.
     """
     if volume.name in settings.volumes:
         requested = [(settings.volumes[volume.name], "the site file")]
@@ -115,9 +115,9 @@ def _requested_mode(
     if not requested and volume_path(volume) in facts.libraries:
         return "hot", ()  # its files are written once; its group follows that of the database that names them
     # A dict removes the duplicates that come from the tasks of one service.
-    invalid = {request: None for request in requested if request[0] not in (*MODES, "no")}
+    invalid = {request: None for request in requested if request[0] not in owner_labels.BACKUP_MODES}
     modes = [DEFAULT_MODE if request in invalid else request[0] for request in requested]
-    chosen = next((mode for mode in (*MODES, "no") if mode in modes), DEFAULT_MODE)
+    chosen = next((mode for mode in owner_labels.BACKUP_MODES if mode in modes), DEFAULT_MODE)
     return chosen, tuple(
         f"invalid label {LABEL}={ascii(value)[1:-1][:40]} on {source} (expected hot, pause, dump or no): "
         f"using mode {chosen}"

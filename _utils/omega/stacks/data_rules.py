@@ -12,12 +12,12 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from omega.apps.model import read_only_backups
+from omega.apps.model import owner_labels, read_only_backups
 from omega.apps.records import record_store
 from omega.board.site import nodes as site_nodes
 from omega.cluster.swarm.api import SwarmError
 from omega.system import constraints, dockerd, remote_placement, service_data
-from omega.system.service_data import ANONYMOUS, BIND, DISPOSABLE, LABEL, SHARED, Data
+from omega.system.service_data import ANONYMOUS, BIND, DISPOSABLE, LABEL, Data
 
 Spec = dict[str, Any]  # a ServiceSpec of the Engine API
 
@@ -138,16 +138,13 @@ def _read_only_paths(spec: Spec) -> list[str]:
 def check_label(spec: Spec) -> None:
     """Raise SwarmError if the service's data label has an unknown value, or names a mount that does not exist."""
     mounts = spec["TaskTemplate"]["ContainerSpec"].get("Mounts") or []
-    names = {"", *(str(mount.get(key) or "").rstrip("/") for mount in mounts for key in ("Source", "Target"))}
-    for kind, name in service_data.exemptions(service_data.owner_labels(spec)):
-        if kind not in (DISPOSABLE, SHARED):
-            problem = f"unknown value {kind!r}"
-        elif name not in names:
-            problem = f"the service has no mount {name}"
-        else:
-            continue
-        hint = f"write `{DISPOSABLE}`, `{SHARED}`, or `{DISPOSABLE}:PATH, {SHARED}:PATH` with container paths"
-        raise SwarmError("refused", f"label {LABEL}: {problem}", hint, f"service {spec['Name']}")
+    targets = [mount.get("Target") or "" for mount in mounts]
+    sources = [mount.get("Source") or "" for mount in mounts]
+    labels = service_data.owner_labels(spec)
+    problems = list(owner_labels.unknown_kinds(labels, service_data.EXEMPTIONS))
+    problems += owner_labels.unknown_mounts(labels, targets, sources)
+    if problems:
+        raise SwarmError("refused", "; ".join(problems), "see `rpiomega help stacks`", f"service {spec['Name']}")
 
 
 def check_remote(spec: Spec, site: dict[str, Any]) -> str:

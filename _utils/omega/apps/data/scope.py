@@ -12,7 +12,7 @@ from urllib.parse import quote
 from omega.apps.data import file_servers
 from omega.apps.data.model import DataPlan
 from omega.apps.model import mounts as app_mounts
-from omega.apps.model import naming, ownership
+from omega.apps.model import naming, owner_labels, ownership
 from omega.apps.model.ownership import LIBRARY, OWN, Claim
 from omega.apps.model.trees import Tree, common, covered
 from omega.apps.model.version import AppVersion
@@ -21,7 +21,6 @@ from omega.system import files, layout, mounts, service_data
 from omega.system.errors import Failure
 from omega.system.service_data import DISPOSABLE, SHARED, within
 
-BACKUP_LABEL = "rpiomega.backup"  # see omega.backup.modes
 NOT_BACKED_UP = "its backup mode is `no`"
 _COMMON_DIRECTORY = re.compile(r"/(home(/[^/]+)?|media|mnt|opt|root|srv|usr)")
 
@@ -282,10 +281,10 @@ def _opted_out(version: AppVersion) -> list[str]:
     modes = {}
     for path in version.data_paths():
         users = [service for name, service in version.services.items() if path in version.mounted_by(name)]
-        if {service["labels"].get(BACKUP_LABEL) for service in users} - {None} == {"no"}:
+        if {service["labels"].get(owner_labels.BACKUP) for service in users} - {None} == {"no"}:
             modes[path] = "no"
     for volume in version.compose["volumes"].values():
-        if mode := site_modes.get(volume["name"]) or volume.get("labels", {}).get(BACKUP_LABEL):
+        if mode := site_modes.get(volume["name"]) or volume.get("labels", {}).get(owner_labels.BACKUP):
             modes[directory_of(volume["name"])] = mode
     modes |= site_modes
     return [os.path.realpath(path) for path, mode in modes.items() if mode == "no" and path.startswith("/")]

@@ -317,7 +317,7 @@ class AppVersion:
             version.services[name]["image"] = image
         for name, service in version.services.items():
             declared = {os.path.normpath(path) for path in volumes.get(service["image"], [])}
-            for path in sorted(declared - version._mount_targets(name, volumes)):
+            for path in sorted(declared - version.mount_targets(name, volumes)):
                 source = add_volume(version.compose, name, path)
                 service["volumes"].append({"type": "volume", "source": source, "target": path})
             version._label_definition(name)
@@ -328,7 +328,7 @@ class AppVersion:
         images = {name: successors.get(service["image"], service["image"]) for name, service in self.services.items()}
         return self.with_images(images, {})
 
-    def _mount_targets(self, name: str, volumes: Mapping[str, list[str]]) -> set[str]:
+    def mount_targets(self, name: str, volumes: Mapping[str, list[str]]) -> set[str]:
         """Return the paths in a service's container that already have a mount."""
         service = self.services[name]
         targets = [mount["target"] for mount in service["volumes"]]

@@ -13,7 +13,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from omega.apps.model import naming
+from omega.apps.model import naming, owner_labels
 from omega.apps.model.version import AppVersion
 from omega.apps.run import runtime
 from omega.apps.run.runtime import App
@@ -29,7 +29,7 @@ from omega.system.errors import Failure, Refused
 if TYPE_CHECKING:
     from docker import DockerClient
 
-LABEL = "rpiomega.backup.start"  # "no" on any service: the drill does not start this app
+LABEL = owner_labels.START
 START_TIMEOUT = 300.0  # seconds
 MAX_SIZE = 20 * 10**9  # bytes; more is not downloaded and written every week
 _DAY = 86400
@@ -153,7 +153,7 @@ class AppDrill:
     def _plan(self, version: AppVersion) -> AppCopy:
         """Return the copy of an app. Raise Refused if a failure to start it would say nothing about its backup."""
         app = version.name
-        if any(service["labels"].get(LABEL) in ("no", "false") for service in version.services.values()):
+        if any(service["labels"].get(LABEL) in owner_labels.NO for service in version.services.values()):
             raise Refused("opted_out", f"it has the label {LABEL}")
         definition.require_sealable(version)
         if App(app).data_state().stopped:

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
+from omega.apps.model import owner_labels
 from omega.backup import dump, modes
 from omega.backup.facts import Volume, mount_name, volume_path
 from omega.backup.restore import compare
@@ -25,7 +26,6 @@ if TYPE_CHECKING:
     from docker.models.containers import Container
     from docker.types import Mount
 
-LABEL = "rpiomega.backup.check"
 CONTAINER_LABEL = "rpiomega.drill"  # marks the containers that a drill creates
 MOUNT_POINT = "/rpiomega-restored"
 TIMEOUT = 900  # seconds per check command
@@ -61,7 +61,7 @@ def service_checks(manifest: dict[str, Any]) -> list[ServiceCheck]:
     for volume in manifest.get("volumes") or ():
         for container in volume.get("containers") or ():
             labels = container.get("labels") or {}
-            command = labels.get(LABEL)
+            command = labels.get(owner_labels.CHECK)
             if command and ("dump" in manifest or labels.get(modes.LABEL) != "dump"):
                 service = ServiceCheck(
                     container["name"], container.get("image", ""), container.get("image_id", ""), command

@@ -14,6 +14,7 @@ import threading
 from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
+from omega.apps.model import owner_labels
 from omega.backup import dump
 from omega.backup.facts import BackupContainer
 from omega.backup.restore import fetch, standalone
@@ -28,8 +29,8 @@ from omega.system.polling import until, until_clear
 if TYPE_CHECKING:
     from docker import DockerClient
 
-LABEL = "rpiomega.backup.restore"
-DUMP_LABEL = "rpiomega.backup.dump"
+LABEL = owner_labels.RESTORE
+DUMP_LABEL = owner_labels.DUMP
 TIMEOUT = 6 * 3600  # seconds
 ACCEPT_TIMEOUT = 60.0  # seconds to retry while a freshly started server refuses connections
 _OUTPUT_TAIL = 2000

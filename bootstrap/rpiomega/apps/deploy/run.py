@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 
 from omega.apps.images.images import ImageFacts, successors
-from omega.apps.model import image_names
+from omega.apps.model import image_names, owner_labels
 from omega.apps.model.naming import host_name
 from omega.apps.records.in_progress import DeploymentProgress
 from omega.apps.records.record_store import AppRecord, AppRoutes, StackRecord
@@ -193,6 +193,7 @@ def build(cluster: SshCluster, decision: Decision, held: lock.DeploymentLock) ->
     held.publish(replace(progress, phase="starting"))
 
     version = with_declared_volumes(version, known, old).rejecting(old.rejected if old else ())
+    compose.refuse(decision.spec.project, owner_labels.mount_problems(version, known))
     record = _with_routes(known, replace(draft, version=version), decision.spec.project)
     return Built(decision, builder, *decision.grants.admit(record), known)
 

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import IO, Any
 from urllib.parse import quote
 
-from omega.apps.model import jobs, naming, validation
+from omega.apps.model import jobs, naming, owner_labels, validation
 from omega.apps.model.mounts import bound_directory, normalized
 from omega.apps.model.naming import APP_LABEL
 from omega.apps.model.version import ALWAYS, ONCE, UNLESS_MODIFIED, AppVersion, ProjectFile, add_volume, keep_in_folder
@@ -86,6 +86,7 @@ class _Converter:
         for name in self.compose["services"]:
             _inherit_system_mounts(self.compose["services"], name)
         self.result.problems += validation.problems(self.compose)
+        self.result.problems += owner_labels.problems(self.project.model, owner_labels.APP_DATA)
         return self.result
 
     def _service(self, name: str, service: dict[str, Any]) -> dict[str, Any]:

@@ -13,9 +13,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from omega.apps.model import jobs, validation
+from omega.apps.model import jobs, owner_labels, validation
 from omega.apps.records import record_store
-from omega.system import compose_file, routes
+from omega.system import compose_file, routes, service_data
 from rpiomega.apps.project.compose import Project, mount_problem, without_extensions
 from rpiomega.apps.project.redaction import private_values
 from rpiomega.errors import BadInput
@@ -70,6 +70,7 @@ def convert(project: Project) -> Stack:
 
     stack.private_values = private_values(project)
     stack.problems += validation.problems(compose)
+    stack.problems += owner_labels.problems(project.model, service_data.EXEMPTIONS)
     stack.compose = compose_file.escaped(compose)
     return stack
 
