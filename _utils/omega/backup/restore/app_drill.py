@@ -21,9 +21,10 @@ from omega.apps.sealed import copies, definition, resources
 from omega.backup.restore import app_data, neighbours
 from omega.backup.restore.app_copy import AppCopy
 from omega.backup.settings import BackupDirs
+from omega.board.docker.engine import api_errors
 from omega.repository import catalog
 from omega.repository.errors import RestoreError
-from omega.system import events, units
+from omega.system import dockerd, events, routes, units
 from omega.system.errors import Failure, Refused
 
 if TYPE_CHECKING:
@@ -38,6 +39,20 @@ _DAY = 86400
 def local_apps() -> list[AppVersion]:
     """Return the versions of the apps that this node runs, without those for which it is only a standby."""
     return [version for version in runtime.versions() if not version.replicate or App(version.name).is_leased()]
+
+
+def local_stacks(client: DockerClient) -> list[str]:
+    """Return the owner's stacks that have a container on this node. Raise EngineError."""
+    with api_errors("cannot list the containers of the stacks"):
+        containers = client.api.containers(all=True)
+    labels = [container.get("Labels") or {} for container in containers]
+    names = {entry.get(dockerd.STACK_NAME) for entry in labels if naming.SUPERVISOR_LABEL not in entry}
+    return sorted(name for name in names if name and name != routes.INGRESS_STACK and not naming.is_sealed(name))
+
+
+def not_started(name: str, reason: str) -> str:
+    """Return the note on an app or a stack of which the drill verifies only the files and dumps."""
+    return f"{name} was not started: {reason}"
 
 
 def describe_backup(created: float, now: float) -> str:
@@ -85,7 +100,7 @@ class AppDrill:
         try:
             outcome = self._start(version, offered)
         except Refused as refusal:
-            return f"{app} was not started: {refusal.message}"
+            return not_started(app, refusal.message)
         except Failure as error:
             if isinstance(error, _NotStarted) and neighbours.of(version, self.apps):
                 self._failed[app] = offered

@@ -101,9 +101,11 @@ class Drill:
         self._check(f"repository{suffix}", self._check_repository)
 
     def _check_apps(self) -> set[str]:
-        """Start each app from its backup. Return the IDs of the snapshots that this has restored and validated."""
+        """Start each app from its backup, and name each stack. Return the IDs of the snapshots that this validated."""
         if self.client is None or not self._latest:
             return set()
+        for stack in app_drill.local_stacks(self.client):
+            self._check(f"app:{stack}", functools.partial(app_drill.not_started, stack, "it is a stack"))
         snapshots = [{**snapshot, "source": self.repository} for snapshot in self._latest.values()]
         apps = app_drill.AppDrill(snapshots, self.client, self.dirs, app_drill.local_apps())
         for version in apps.schedule():
