@@ -150,12 +150,16 @@ def exemption(labels: Mapping[str, str], source: str, target: str, kinds: Collec
     """
     Return the one of `kinds` that the owner's label gives a mount, or "".
 
+    An entry that names the mount overrides one for all mounts, as in ``disposable, library:/photos``.
+
     :param labels: of the service or container
     :param source: the volume's name, or the path on the node
     :param target: the path in the container
     """
-    names = {"", *(posixpath.normpath(name) for name in (source, target) if name)}
-    return next((kind for kind, name in exemptions(labels) if kind in kinds and name in names), "")
+    names = {posixpath.normpath(name) for name in (source, target) if name}
+    entries = exemptions(labels)
+    given = [kind for kind, name in entries if name in names] or [kind for kind, name in entries if not name]
+    return next((kind for kind in given if kind in kinds), "")
 
 
 def exemptions(labels: Mapping[str, str]) -> list[tuple[str, str]]:

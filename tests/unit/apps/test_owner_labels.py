@@ -10,6 +10,7 @@ from omega.apps.model import validation
 from omega.apps.model.version import AppVersion
 from omega.apps.records.record_store import AppRecord
 from omega.apps.run.preflight import NodeReport
+from omega.system import service_data
 from rpiomega.apps.deploy import run
 from rpiomega.apps.lock import DeploymentLock
 from rpiomega.apps.project import app, compose, stack
@@ -112,3 +113,11 @@ def test_a_deployed_app_with_such_labels_starts_and_all_its_data_is_backed_up():
     version = AppVersion.from_text(app.convert(project_of(labels)).version.to_text())
     assert list(validation.problems(version.compose)) == []
     assert {"/mnt/photos", "shop_db"} <= set(version.backed_up_volumes())
+
+
+@pytest.mark.parametrize(
+    "label", ["disposable, library:/photos", "own:/photos, disposable", "disposable, libary:/photos"]
+)
+def test_an_entry_that_names_a_mount_overrides_one_for_all_mounts(label):
+    assert service_data.exemption({DATA: label}, "/mnt/photos", "/photos") == ""
+    assert service_data.exemption({DATA: label}, "shop_db", "/db") == "disposable"
