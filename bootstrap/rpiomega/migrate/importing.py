@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 
@@ -42,14 +42,16 @@ def import_projects(session: Session, request: ImportRequest) -> None:
     """
     session.require_swarm()
     with connected(session, request) as (cluster, host), tempfile.TemporaryDirectory() as scratch:
-        request = replace(request, projects=_find_projects(host, request.projects))
+        existing = [original.name for original in host.survey.projects]
+        projects = find_projects(host.name, request.projects, existing, "Compose project or standalone container")
+        request = replace(request, projects=tuple(projects))
         session.say(f"reading the projects on {host.name}")
         examination = Examination(cluster, host, request, Path(scratch))
         groups = examination.find_groups()
         candidates = [candidate for group in groups for candidate in group]
         session.say(*_describe_others(examination, candidates))
         session.say(*table.lines(host, candidates, cluster.site, request.details))
-        session.say(*examination.proxy_lines, *examination.cron.lines(candidates))
+        session.say(*examination.proxy_lines, *examination.cron.lines(candidates, examination.imported_earlier()))
 
         left = [candidate.name for candidate in candidates if candidate.problems]
         possible = [group for group in groups if not any(candidate.problems for candidate in group)]
@@ -85,14 +87,17 @@ def connected(session: Session, request: ImportRequest) -> Iterator[tuple[SshClu
     yield cluster, OldHost(known[0], cluster.call(known[0], survey.read, None, named), is_node=True)
 
 
-def _find_projects(host: OldHost, names: Sequence[str]) -> tuple[str, ...]:
-    """Return the projects for some names of projects or of standalone containers. Raise BadInput."""
-    existing = [original.name for original in host.survey.projects]
-    projects = {name: name if name in existing else standalone.project_name(name) for name in names}
-    if unknown := [name for name, project in projects.items() if project not in existing]:
-        hint = f"it has {', '.join(existing)}" if existing else "start it there with `docker compose up -d`"
-        raise BadInput(f"{host.name} has no Compose project or standalone container {', '.join(unknown)}", hint)
-    return tuple(projects.values())
+def find_projects(host: str, names: Sequence[str], projects: Collection[str], kind: str) -> list[str]:
+    """Return those of a host's `projects` that some names of projects or of standalone containers refer to.
+
+    :param kind: what the `projects` are, for the message
+    :raises BadInput: a name refers to none of them
+    """
+    found = {name: name if name in projects else standalone.project_name(name) for name in names}
+    if unknown := [name for name, project in found.items() if project not in projects]:
+        hint = f"it has {', '.join(projects)}" if projects else "it has none; see `rpiomega help import`"
+        raise BadInput(f"{host} has no {kind} {', '.join(unknown)}", hint)
+    return list(dict.fromkeys(found.values()))
 
 
 def _describe_others(examination: Examination, candidates: Sequence[Candidate]) -> Iterator[str]:
@@ -141,18 +146,25 @@ def _import_all(examination: Examination, groups: Sequence[Group]) -> list[str]:
         except Failure as error:
             session.warn(f"error: {error}", *getattr(error, "__notes__", []))
             failed += [candidate.name for candidate in group if not candidate.is_finished]
-    done = [candidate.name for group in groups for candidate in group if candidate.name not in failed]
-    if done:
-        host = examination.host.name
-        session.say("", f"imported: {', '.join(done)}; the originals stay on {host}, stopped (`rpiomega help import`)")
-        session.say(f"before you delete any of their data: rpiomega import {examination.request.host} --check")
-    if done and not examination.host.is_node:
-        earlier = [item.name for item in examination.host.survey.projects if examination.is_imported(item)]
-        records = examination.cluster.read_app_records()
-        nodes = {name: records[name].node for name in (*earlier, *done) if name in records}
-        versions = [records[name].version for name in nodes]
-        session.say(*takeover.describe(session.site, host, examination.host.address, versions, nodes))
+    if done := [candidate for group in groups for candidate in group if candidate.name not in failed]:
+        session.say(*_closing_lines(examination, done))
     return failed
+
+
+def _closing_lines(examination: Examination, done: Sequence[Candidate]) -> Iterator[str]:
+    """Yield what was imported, and what is left for the owner to do."""
+    host = examination.host
+    earlier = examination.imported_earlier()
+    names = ", ".join(candidate.name for candidate in done)
+    yield ""
+    yield f"imported: {names}; the originals stay on {host.name}, stopped (`rpiomega help import`)"
+    yield from table.open_findings(done, examination.cron.lines(done, earlier))
+    yield f"before you delete any of their data: rpiomega import {examination.request.host} --check"
+    if not host.is_node:
+        records = examination.cluster.read_app_records()
+        nodes = {item.name: records[item.name].node for item in (*earlier, *done) if item.name in records}
+        versions = [records[name].version for name in nodes]
+        yield from takeover.describe(examination.cluster.session.site, host.name, host.address, versions, nodes)
 
 
 def _check_host_names(session: Session, imported: Sequence[Candidate]) -> Iterator[str]:
@@ -236,7 +248,7 @@ def _finish(
     handover = candidate.original.handover
     assert candidate.project
     try:
-        if journal := cluster.query(examination.host.name, originals.read_all).get(candidate.name):
+        if journal := cluster.query(examination.host.name, originals.read, candidate.name):
             cluster.call(node, arrival.note_original, candidate.name, journal.stopped_at)
         # Before the checks, because `rm` needs the record.
         plan_deploy(replace(facts, sources={}, removed=None, is_imported=True)).run(current)

@@ -13,7 +13,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from omega.apps.model import naming
+from omega.apps.model import naming, owner_labels
 from omega.apps.model.version import AppVersion
 from omega.apps.run import runtime
 from omega.apps.run.runtime import App
@@ -21,15 +21,16 @@ from omega.apps.sealed import copies, definition, resources
 from omega.backup.restore import app_data, neighbours
 from omega.backup.restore.app_copy import AppCopy
 from omega.backup.settings import BackupDirs
+from omega.board.docker.engine import api_errors
 from omega.repository import catalog
 from omega.repository.errors import RestoreError
-from omega.system import events, units
+from omega.system import dockerd, events, routes, units
 from omega.system.errors import Failure, Refused
 
 if TYPE_CHECKING:
     from docker import DockerClient
 
-LABEL = "rpiomega.backup.start"  # "no" on any service: the drill does not start this app
+LABEL = owner_labels.START
 START_TIMEOUT = 300.0  # seconds
 MAX_SIZE = 20 * 10**9  # bytes; more is not downloaded and written every week
 _DAY = 86400
@@ -38,6 +39,20 @@ _DAY = 86400
 def local_apps() -> list[AppVersion]:
     """Return the versions of the apps that this node runs, without those for which it is only a standby."""
     return [version for version in runtime.versions() if not version.replicate or App(version.name).is_leased()]
+
+
+def local_stacks(client: DockerClient) -> list[str]:
+    """Return the owner's stacks that have a container on this node. Raise EngineError."""
+    with api_errors("cannot list the containers of the stacks"):
+        containers = client.api.containers(all=True)
+    labels = [container.get("Labels") or {} for container in containers]
+    names = {entry.get(dockerd.STACK_NAME) for entry in labels if naming.SUPERVISOR_LABEL not in entry}
+    return sorted(name for name in names if name and name != routes.INGRESS_STACK and not naming.is_sealed(name))
+
+
+def not_started(name: str, reason: str) -> str:
+    """Return the note on an app or a stack of which the drill verifies only the files and dumps."""
+    return f"{name} was not started: {reason}"
 
 
 def describe_backup(created: float, now: float) -> str:
@@ -85,7 +100,7 @@ class AppDrill:
         try:
             outcome = self._start(version, offered)
         except Refused as refusal:
-            return f"{app} was not started: {refusal.message}"
+            return not_started(app, refusal.message)
         except Failure as error:
             if isinstance(error, _NotStarted) and neighbours.of(version, self.apps):
                 self._failed[app] = offered
@@ -153,7 +168,7 @@ class AppDrill:
     def _plan(self, version: AppVersion) -> AppCopy:
         """Return the copy of an app. Raise Refused if a failure to start it would say nothing about its backup."""
         app = version.name
-        if any(service["labels"].get(LABEL) in ("no", "false") for service in version.services.values()):
+        if any(service["labels"].get(LABEL) in owner_labels.NO for service in version.services.values()):
             raise Refused("opted_out", f"it has the label {LABEL}")
         definition.require_sealable(version)
         if App(app).data_state().stopped:
