@@ -20,6 +20,7 @@ docker.clean.drop_ins:
     - names:
       - /etc/systemd/system/docker.service.d/rpiomega-clock.conf
       - /etc/systemd/system/docker.service.d/rpiomega-disks.conf
+      - /etc/systemd/system/docker.service.d/rpiomega-log.conf
       - /etc/systemd/system/docker.service.d/rpiomega-priority.conf
       - /etc/systemd/system/docker.service.d/rpiomega-stop.conf
       - /etc/systemd/system/docker.service.d/rpiomega-vxlan.conf

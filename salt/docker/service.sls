@@ -54,6 +54,20 @@ docker.vxlan:
     - require:
       - file: docker.clock
 
+{#- dockerd logs the statistics of each overlay network every five minutes, and each entry costs the card many pages
+    of the journal. The filter needs systemd 253. #}
+{% if grains.get('systemd', {}).get('version', '0') | int >= 253 %}
+docker.log_filter:
+  file.managed:
+    - name: /etc/systemd/system/docker.service.d/rpiomega-log.conf
+    - contents: |
+        # Written by rpiomega.
+        [Service]
+        LogFilterPatterns=~level=info msg=.NetworkDB stats
+    - require:
+      - file: docker.clock
+{% endif %}
+
 docker.service:
   systemd_unit.running:
     - name: docker
