@@ -13,11 +13,11 @@ class Repository:
         self.folder = folder
         folder.mkdir()
 
-    def offer(self, version, scripts=(), others=(), depends=()):
+    def offer(self, version, scripts=(), others=(), depends=(), files=()):
         """Offer Docker in this version, and no other.
 
         `scripts`: {package: what is run once it is unpacked}; `others`: {package: version} of those with another one;
-        `depends`: {package: what it needs}.
+        `depends`: {package: what it needs}; `files`: the packages that have /bin/NAME and the conffile /etc/NAME.
         """
         engine, others, depends = version, dict(others), dict(depends)
         for path in self.folder.iterdir():
@@ -33,6 +33,11 @@ class Repository:
             if name in scripts:
                 (tree / "DEBIAN/postinst").write_text(scripts[name])
                 (tree / "DEBIAN/postinst").chmod(0o755)
+            if name in files:
+                for folder in ("bin", "etc"):
+                    (tree / folder).mkdir(exist_ok=True)
+                    (tree / folder / name).write_text(version)
+                (tree / "DEBIAN/conffiles").write_text(f"/etc/{name}\n")
             # The file name includes the version, as in real repositories, so stale lists point to missing files.
             file = self.folder / f"{name}_{version.partition(':')[2]}.deb"
             subprocess.run(["dpkg-deb", "-Znone", "--build", tree, file], check=True, capture_output=True)

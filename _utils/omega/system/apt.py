@@ -6,10 +6,11 @@ import contextlib
 import glob
 import os
 import re
+import tempfile
 import time
 from collections.abc import Callable, Mapping, Sequence
 
-from omega.system import job, process
+from omega.system import files, job, process
 from omega.system.errors import Failure
 from omega.system.polling import TimedOut, until, with_status
 from omega.system.process import Result
@@ -40,6 +41,10 @@ APT = (
 )
 # After an interrupted installation: installs the half-unpacked package, and what the unpacked ones depend on.
 FIX_BROKEN = ("install", "--fix-broken", "--no-remove", "--no-install-recommends")
+# Replace a configuration file that differs from the package's. dpkg keeps the replaced one as NAME.dpkg-old.
+RESET_CONFFILES = ("--refuse-confdef", "--force-confask", "--force-confnew", "--force-confmiss")
+# In dpkg's folder, while `install_unsynced` runs: the packages whose files may not be on disk, one on each line.
+JOURNAL = "rpiomega-unsynced"
 ENVIRONMENT = {
     "DEBIAN_FRONTEND": "noninteractive",
     "DEBIAN_PRIORITY": "critical",
@@ -56,6 +61,8 @@ _ERROR = re.compile(
     r"(?:^E: |^W: (?=.*(?:GPG error|OpenPGP))|(?=dpkg: error)|^ (?=\S+ : \S*Depends:))(.*(?:\n .*)?)", re.MULTILINE
 )
 MAX_ERRORS = 3
+# A package in the output of `apt-get --simulate`: its name, its installed version if any, and its new version.
+_PLANNED = re.compile(r"^Inst (\S+) (\[\S+\] )?\((\S+)", re.MULTILINE)
 # (pattern of the error message, hint). The first match wins.
 _HINTS = (
     (r"No space left|enough free space|Read-only file system", "check the disk with `df -h` and `dmesg`"),
@@ -124,12 +131,42 @@ def must_update() -> None:
     _require_success(get("update"), "cannot update the package lists")
 
 
-def install(packages: Sequence[str], env: Mapping[str, str] | None = None, options: Sequence[str] = ()) -> None:
-    """Install the missing `packages` (name or ``name=version``). `env` is as for `get`."""
+def install(packages: Sequence[str]) -> None:
+    """Install the missing `packages` (name or ``name=version``)."""
     if desired := missing(packages):
         if _lists_are_stale():
             must_update()
-        _install(desired, options, env)
+        _install(desired, [])
+
+
+def install_unsynced(packages: Sequence[str], env: Mapping[str, str] | None = None) -> None:
+    """
+    Like `install`, but sync once at the end, where dpkg would sync each file. Remove no package.
+
+    A power cut can leave any file of these packages empty, so they are first listed in JOURNAL, for `repair`. The
+    packages that the system has already are upgraded beforehand, in the usual way: the board must always boot.
+
+    :param env: as for `get`
+    """
+    repair()
+    desired = missing(packages)
+    if not desired:
+        return
+    if _lists_are_stale():
+        must_update()
+    arguments = ["install", "--no-install-recommends", "--no-remove", *desired]
+    plan = _PLANNED.findall(get("--simulate", *arguments).stdout)
+    if upgrades := [f"{name}={version}" for name, installed, version in plan if installed]:
+        _install(upgrades, ["--only-upgrade", "--no-remove"])
+    pinned = {package.partition("=")[0]: package for package in desired}
+    new = [pinned.get(name, name) for name, installed, _version in plan if not installed]
+    if new:
+        files.write(_journal(), "".join(f"{package}\n" for package in new))
+        result = _get("-o", "Dpkg::Options::=--force-unsafe-io", *arguments, env=env)
+        _close_journal()
+        if not result.returncode:
+            return
+    _install(desired, ["--no-remove"], env)  # it knows the remedies for a failure, and explains the others
 
 
 def change(packages: Sequence[str]) -> None:
@@ -151,8 +188,15 @@ def repair() -> bool:
 
     :raises OSError: dpkg's database directory cannot be read
     """
-    # A running dpkg leaves the same traces as an interrupted one, so each attempt looks again.
-    result = _when_unlocked(lambda: _finish(*DPKG, "--configure", "-a") if interrupted() else _NOT_NEEDED)
+    was_unsynced = os.path.exists(_journal())
+    if was_unsynced:
+        _unpack_again()
+
+    def configure() -> Result:
+        # A running dpkg leaves the same traces as an interrupted one, so each attempt looks again.
+        return _finish(*DPKG, "--configure", "-a") if was_unsynced or interrupted() else _NOT_NEEDED
+
+    result = _when_unlocked(configure)
     if result is _NOT_NEEDED:
         return False
     if not _lock_error(result) and (result.returncode or has_half_unpacked_package()):
@@ -160,6 +204,34 @@ def repair() -> bool:
         result = _get(*FIX_BROKEN)
     _require_success(result, "dpkg was interrupted and cannot finish")
     return True
+
+
+def _unpack_again() -> None:
+    """Replace all files of the packages in JOURNAL that dpkg has begun to install, and remove JOURNAL."""
+    listed = {line.partition("=")[0]: line for line in (files.read(_journal()) or "").split()}
+    known = statuses()
+    names = [name for name in listed if name in known]
+    if names:
+        doing = "a power cut may have damaged new packages, which cannot be installed again"
+        update()  # if this fails, the present lists may still do
+        with tempfile.TemporaryDirectory(dir="/var/tmp") as folder:  # /tmp may be in memory
+            download = ["env", f"--chdir={folder}", *APT, "download", *(listed[name] for name in names)]
+            _require_success(_finish(*download), doing)
+            archives = glob.glob(f"{folder}/*.deb")
+            _require_success(_when_unlocked(lambda: _finish(*DPKG, "--unpack", *archives)), doing)
+        # This fails for a package whose dependencies are missing. It has no configuration files yet.
+        _when_unlocked(lambda: _finish("dpkg", *RESET_CONFFILES, "--configure", *names))
+    _close_journal()
+
+
+def _close_journal() -> None:
+    os.sync()
+    files.remove(_journal())
+    files.sync_folder(_folder())  # a journal that returned would reset the owner's configuration files
+
+
+def _journal() -> str:
+    return f"{_folder()}/{JOURNAL}"
 
 
 def _install(packages: Sequence[str], options: Sequence[str], env: Mapping[str, str] | None = None) -> None:
@@ -240,12 +312,14 @@ def summary(output: str) -> str:
 
 def interrupted() -> bool:
     """
-    Return whether dpkg was interrupted. The cure is ``dpkg --configure -a`` (dpkg(1)), and perhaps FIX_BROKEN.
+    Return whether dpkg was interrupted. `repair` cures that.
 
     The result is also True while another dpkg is running: see `in_use`.
 
     :raises OSError: dpkg's database directory cannot be read
     """
+    if os.path.exists(_journal()):
+        return True
     try:
         return any(name.isdigit() for name in os.listdir(f"{_folder()}/updates")) or has_half_unpacked_package()
     except FileNotFoundError:

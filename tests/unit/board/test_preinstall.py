@@ -41,6 +41,8 @@ class System:
         if argv[0] != "apt-get":
             return process.Result(0, "")
         words = [word for word in argv[1:] if not word.startswith("-") and "::" not in word]
+        if "--simulate" in argv:
+            return process.Result(0, "".join(f"Inst {word.partition('=')[0]} (1 Debian)\n" for word in words[1:]))
         self.runs.append(words)
         if error := self.error(words):
             return process.Result(100, error)

@@ -184,10 +184,10 @@ class Onedir:
             environment = {"PYTHONPATH": modules, "SYSTEMD_OFFLINE": "1"}
             if others:
                 try:
-                    apt.install([*packages, *others], environment, ["--no-remove"])
+                    apt.install_unsynced([*packages, *others], environment)
                 except Failure as error:
                     self.board.log(f"leaving the packages to their states: {error}")
-            apt.install(packages, environment)
+            apt.install_unsynced(packages, environment)
         for sources in self.board.glob(SALT_SOURCES):
             salt_pip.compile_salt(self.board, PYTHON, sources)
 
