@@ -46,8 +46,8 @@ ON_ONE_CLUSTER = {
     "power": compose.measure_power_cut,
     "failover": failover.measure,
 }
-# `setup` is last, so that both of its sides have warm download caches.
-SECTIONS = ["evening", *ON_ONE_CLUSTER, "home", "setup"]
+# `setup` and `card` are last, so that both of their sides have warm download caches.
+SECTIONS = ["evening", *ON_ONE_CLUSTER, "home", "setup", "card"]
 
 
 @click.command()
@@ -91,6 +91,8 @@ def run_sections(names: list[str]) -> Iterator[tuple[str, dict]]:
         yield "home", run_section("home", home.measure)
     if "setup" in names:
         yield "setup", run_section("setup", setup_time.measure)
+    if "card" in names:
+        yield "card", run_section("card", functools.partial(setup_time.measure, slow_card=True))
 
 
 def run_section(name: str, measure: Callable[..., dict], *arguments: Meter) -> dict:
@@ -116,7 +118,7 @@ def cluster() -> Iterator[Meter]:
         if name := os.environ.get("RPIOMEGA_LAB"):
             meter = Meter(state.existing(name))
         else:
-            meter = cleanup.enter_context(temporary_lab(state.Lab("bench", salt="pip", ingress=True)))
+            meter = cleanup.enter_context(temporary_lab(state.Lab("bench", ingress=True)))
         click.echo(f"{time.strftime('%H:%M:%S')} setting up the cluster; log: {meter.log}")
         meter.rpiomega("up")
         meter.rpiomega("ca", "--out", str(meter.lab.ca_file))

@@ -53,7 +53,12 @@ HOME_ROWS = {
 }
 RESTORE_ROWS = {"command": "`restore app`", "salt": "Salt's `app.restore`", "plain": "`restic restore`"}
 LARGE = "100,000 files"
-SETUPS = {"ansible": "Ansible", "rpiomega": "`rpiomega up`"}
+SETUPS = {
+    ("setup", "ansible"): "Ansible",
+    ("setup", "rpiomega"): "`rpiomega up`",
+    ("card", "ansible"): "Ansible, slow card",
+    ("card", "rpiomega"): "`rpiomega up`, slow card",
+}
 SETUP_ROWS = {
     "seconds": "Wall time, s",
     "master": "Master, CPU s",
@@ -89,6 +94,7 @@ def goals(results: dict) -> list[tuple[str, float, str, str, float]]:
         return sum(values) if values else MISSING
 
     setup = value("setup", "rpiomega", "seconds") / value("setup", "ansible", "seconds")
+    card = value("card", "rpiomega", "seconds") / value("card", "ansible", "seconds")
     up = sum(seconds for command, seconds in find(results, "evening").items() if command.split()[0] == "up") or MISSING
     commands = len(find(results, "evening")) or MISSING
     redeploy = value("redeploy", "app redeploy") - value("redeploy", "plain redeploy")
@@ -118,6 +124,7 @@ def goals(results: dict) -> list[tuple[str, float, str, str, float]]:
         ("Writes lost in a failover", value("failover", "lost"), "s", "at most", 75),
         ("Apps that return after a power cut, of twenty", value("power", "returned"), "apps", "at least", 20),
         ("Blank nodes to a swarm, against Ansible", setup, "times as long", "at most", 0.9),
+        ("The same, on a slow card", card, "times as long", "at most", 0.9),
     ]
 
 
@@ -139,8 +146,9 @@ def markdown(results: dict) -> str:
     idle = {heading: _with_total(find(results, "idle", key)) for key, heading in IDLE.items()}
     apps = {label: find(results, section)[key] for label, (section, key) in APPS.items() if find(results, section)}
     setups = {}
-    for side, heading in SETUPS.items():
-        setups[heading] = {SETUP_ROWS[key]: number for key, number in find(results, "setup", side).items()}
+    for path, heading in SETUPS.items():
+        if values := find(results, *path):
+            setups[heading] = {SETUP_ROWS[key]: number for key, number in values.items()}
     shapes = {}
     for title, values in find(results, "home").items():
         if title != "idle apps":
@@ -158,7 +166,7 @@ def markdown(results: dict) -> str:
         "A home's data, in seconds": _columns(shapes) if shapes else "",
         "Seconds until a restore's first file": _columns(restores) if restores else "",
         "Idle apps": _columns({"Wall time, s": find(results, "home", "idle apps")}),
-        "Setup": _columns(setups),
+        "Setup": _columns(setups) if setups else "",
         "Runs": _runs(results),
     }
     return "\n\n".join(f"## {heading}\n\n{table}" for heading, table in parts.items() if table)

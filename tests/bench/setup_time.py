@@ -1,10 +1,12 @@
-"""The section `setup` of `make bench`: from blank nodes to a swarm, with rpiomega and with an Ansible playbook."""
+"""The sections `setup` and `card` of `make bench`: from blank nodes to a swarm, with rpiomega and with Ansible."""
 
 from __future__ import annotations
 
 import json
+import shlex
 from collections.abc import Callable
 from importlib import metadata
+from pathlib import Path
 
 from omega.system.polling import until
 from rpiomega_lab import state
@@ -15,6 +17,14 @@ from tests.bench.playbook import Playbook
 # Only the playbook needs them, so no earlier section leaves them in the download cache.
 CACHE_PLAYBOOK_PACKAGES = "apt-get install -qy --download-only --no-install-recommends python3-apt python3-docker"
 CHECK_TIMEOUT = 30  # seconds; on a busy host, a node can miss a heartbeat
+FLUSH_MICROSECONDS = 10_000
+# Gives dpkg its syncs back, which the lab's images turn off, and slows every flush down.
+SLOW_CARD = f"""set -e
+rm /etc/dpkg/dpkg.cfg.d/lab-unsafe-io
+echo {shlex.quote(Path(__file__).with_name("slow_flush.c").read_text())} |
+    gcc -std=c23 -shared -fPIC -DFLUSH_MICROSECONDS={FLUSH_MICROSECONDS} -o /usr/local/lib/slow-flush.so -x c -
+echo /usr/local/lib/slow-flush.so > /etc/ld.so.preload
+"""
 # The agent of the Ansible playbook has Consul's usual port instead of the socket.
 CONSUL_PEERS = """
 import http.client, os, socket
@@ -28,17 +38,20 @@ print(link.getresponse().read().decode())
 """
 
 
-def measure() -> dict:
+def measure(slow_card: bool = False) -> dict:
     """Return a result of `Meter.measure` each for `ansible` and `rpiomega`, and the version of `ansible-core`."""
     values = {"ansible-core": metadata.version("ansible-core")}
-    with temporary_lab(state.Lab("benchansible", salt="pip")) as meter:
-        values["ansible"] = _measure_setup(meter, Playbook(meter).run)
-    with temporary_lab(state.Lab("benchsetup", salt="pip")) as meter:
-        values["rpiomega"] = _measure_setup(meter, lambda: meter.rpiomega("up"))
+    with temporary_lab(state.Lab("benchansible")) as meter:
+        values["ansible"] = _measure_setup(meter, Playbook(meter).run, slow_card)
+    with temporary_lab(state.Lab("benchsetup")) as meter:
+        values["rpiomega"] = _measure_setup(meter, lambda: meter.rpiomega("up"), slow_card)
     return values
 
 
-def _measure_setup(meter: Meter, set_up: Callable[[], object]) -> dict[str, float]:
+def _measure_setup(meter: Meter, set_up: Callable[[], object], slow_card: bool) -> dict[str, float]:
+    if slow_card:
+        for node in meter.lab.node_names():
+            meter.on(node, SLOW_CARD)
     measurement = meter.measure(set_up)
     until(lambda: _check_cluster(meter), CHECK_TIMEOUT, "a complete cluster", LabError)
     return {key: round(number, 3) for key, number in measurement.items()}

@@ -284,7 +284,7 @@ def test_a_first_version_gets_its_name_although_a_side_service_fails(cluster, pr
     assert app.get("beszel", "/page") == "key"
     assert "https://beszel.local" in app.write(**{".env": "KEY=infinity"}).must_deploy()
     clients = re.findall(r"(?m)^hub-1 .*?([\d.]+) - - .*GET /page", cluster.must("logs", "beszel"))
-    assert ipaddress.ip_address(clients[0]) in ipaddress.ip_network("172.16.0.0/12")  # docs/how-to/ingress.md
+    assert ipaddress.ip_address(clients[0]) in ipaddress.ip_network("172.16.0.0/12")  # docs/how-to/names.md
 
 
 TLS_SERVER = """\

@@ -39,7 +39,7 @@ def test_sections_share_one_cluster_and_a_failed_one_has_no_verdict(tmp_path, mo
         events.append("removed")
 
     def stand_in(name):
-        def measure(*_):
+        def measure(*_, **_options):
             events.append(name)
             if name == "requests":
                 raise OSError("no answer")
@@ -55,7 +55,7 @@ def test_sections_share_one_cluster_and_a_failed_one_has_no_verdict(tmp_path, mo
     monkeypatch.setattr(bench, "ON_ONE_CLUSTER", {name: stand_in(name) for name in bench.ON_ONE_CLUSTER})
     done = CliRunner().invoke(bench.main, ["--output", str(tmp_path)])
 
-    assert events == ["evening", "cluster", *bench.ON_ONE_CLUSTER, "removed", "home", "setup"]
+    assert events == ["evening", "cluster", *bench.ON_ONE_CLUSTER, "removed", "home", "setup", "setup"]
     assert done.exit_code == 1
     results = json.loads((tmp_path / "results.json").read_text())
     assert [name for name, result in results.items() if not result["values"]] == ["requests"]
