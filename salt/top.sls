@@ -10,6 +10,8 @@ base:
   '**':
     - rpiomega.modules
     - admins
+    {#- It syncs the card, which would later have to wait for the images and the b2 command. #}
+    - rpiomega.library
     - packages.proxy
     - arp
     - wifi

@@ -6,6 +6,7 @@ import sys
 import pytest
 import yaml
 
+from omega.system.polling import until
 from rpiomega_lab import engine, lifecycle, remote, state, vendor
 
 pytestmark = pytest.mark.long
@@ -53,6 +54,7 @@ def test_the_release_of_the_site_is_installed_and_kept(lab):
     assert done.returncode == 0, done.stdout + done.stderr
     assert set(installed(lab).values()) == {older}
     on_board(lab, LIBRARIES)
+    until(lambda: not on_board(lab, "pgrep -f '[c]ompileall' || true").strip(), 300, "Salt's bytecode")
     compiled = on_board(lab, "cd /opt/saltstack/salt/lib/python3.*/site-packages && find -name '*.pyc'")
     assert "./salt/states/__pycache__/pkg." in compiled
     assert "./libcloud/" not in compiled

@@ -19,7 +19,7 @@ from omega.agent.step import Diff
 from omega.board import apt_repository
 from omega.board.salt import preinstall, salt_pip
 from omega.board.salt.preinstall import Preinstall
-from omega.system import apt, apt_sources, layout, openpgp, process, vendor
+from omega.system import apt, apt_sources, layout, openpgp, process, systemctl, vendor
 from omega.system.errors import Failure
 
 SOURCES = f"{apt_sources.PARTS}/salt.sources"
@@ -188,8 +188,9 @@ class Onedir:
                 except Failure as error:
                     self.board.log(f"leaving the packages to their states: {error}")
             apt.install_unsynced(packages, environment)
+        # The next steps mostly wait, or use one core.
         for sources in self.board.glob(SALT_SOURCES):
-            salt_pip.compile_salt(self.board, PYTHON, sources)
+            process.logged(systemctl.transient(salt_pip.compile_command(PYTHON, sources), "--nice=19"))
 
     def _install_libraries(self) -> None:
         """Install the libraries of the lock file, which are pure Python, where salt-pip would."""

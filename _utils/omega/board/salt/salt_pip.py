@@ -142,7 +142,7 @@ class Pip:
             files.discard_tree(SCRATCH)
         # Salt never imports most of its dependencies' modules; `_verify_build` compiles those that it always needs.
         sources = "{}/lib/python{}.{}/site-packages/salt".format(self.home, *sys.version_info[:2])
-        compile_salt(self.board, f"{self.home}/bin/python", sources)
+        process.logged(compile_command(f"{self.home}/bin/python", sources), BUILD_TIMEOUT)
 
     def _install(self, lock: str, options: list[str], environment: dict[str, str]) -> None:
         # pip ignores a PYTHONPATH in `environment`, but passes it to the builds that it starts.
@@ -203,9 +203,9 @@ def links(board: Board) -> list[str]:
     return [path for path in real if os.readlink(board.path(path)).startswith(f"{layout.SALT_VENV}/bin/")]
 
 
-def compile_salt(board: Board, python: str, sources: str) -> None:
-    """Write the bytecode of the package `salt` in the folder `sources`, on all cores. A failure only costs time."""
-    process.logged([python, "-I", "-m", "compileall", "-qq", "-j0", "-x", _FOR_OTHER_SYSTEMS, sources], BUILD_TIMEOUT)
+def compile_command(python: str, sources: str) -> list[str]:
+    """Return the command that writes the bytecode of Salt's `sources`, on all cores. Its failure only costs time."""
+    return [python, "-I", "-m", "compileall", "-qq", "-j0", "-x", _FOR_OTHER_SYSTEMS, sources]
 
 
 def install_locked(board: Board, pip: list[str], lock: str, options: list[str], environment: dict[str, str]) -> None:
