@@ -28,6 +28,7 @@ class Meter:
     def __init__(self, lab: Lab) -> None:
         names = lab.node_names()
         self.lab = lab
+        self.program = [sys.executable, "-m", "rpiomega"]
         self.master = names[0]
         self.managers = [name for place, name in enumerate(names) if "manager" in sitefile.roles(place, len(names))]
         client = engine.connect()
@@ -67,7 +68,7 @@ class Meter:
     def rpiomega(self, *arguments: str, **environment: str) -> list[tuple[float, str]]:
         """Run `rpiomega ARGUMENTS` for the lab, like `run`. The nodes' logs go to the lab's results folder."""
         options = ["--site", str(self.lab.site_file), "--log-dir", str(self.lab.results)]
-        return self.run([sys.executable, "-m", "rpiomega", *arguments, *options], **environment)
+        return self.run([*self.program, *arguments, *options], **environment)
 
     def ssh(self, command: str, node: str = "") -> None:
         """Run a command on a bootstrapped node, by default the master, without the lab's slower ProxyCommand."""

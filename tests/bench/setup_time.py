@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shlex
+import tempfile
 from collections.abc import Callable
 from importlib import metadata
 from pathlib import Path
@@ -11,6 +12,7 @@ from pathlib import Path
 from omega.system.polling import until
 from rpiomega_lab import state
 from rpiomega_lab.engine import LabError
+from tests import installed
 from tests.bench.meter import Meter, temporary_lab
 from tests.bench.playbook import Playbook
 
@@ -43,7 +45,9 @@ def measure(slow_card: bool = False) -> dict:
     values = {"ansible-core": metadata.version("ansible-core")}
     with temporary_lab(state.Lab("benchansible")) as meter:
         values["ansible"] = _measure_setup(meter, Playbook(meter).run, slow_card)
-    with temporary_lab(state.Lab("benchsetup")) as meter:
+    with tempfile.TemporaryDirectory() as folder, temporary_lab(state.Lab("benchsetup")) as meter:
+        meter.program = [str(installed.install(Path(folder)))]  # a checkout would send its whole history
+        meter.rpiomega("up", "--help")  # compiles the libraries' bytecode, as for Ansible
         values["rpiomega"] = _measure_setup(meter, lambda: meter.rpiomega("up"), slow_card)
     return values
 
