@@ -10,18 +10,11 @@ base:
   '**':
     - rpiomega.modules
     - admins
-    {#- It syncs the card, which would later have to wait for the images and the b2 command. #}
-    - rpiomega.library
     - packages.proxy
     - arp
     - wifi
     - time
-    - journal
-    - minion
     - swap
-    - memory
-    - watchdog
-    - upgrades
     - docker
     {#- Before Consul, the swarm and the caches listen. After docker, whose packages usually bring nftables. #}
     - firewall
@@ -30,7 +23,10 @@ base:
     - image_cache
     {#- The first Consul server needs up to 10 s to elect itself, and does so during the next states. #}
     - consul.agent
-    {% else %}
+    {% endif %}
+    {#- It syncs the card, which would later have to wait for the images and the b2 command. #}
+    - rpiomega.library
+    {% if 'master' not in roles %}
     - consul.image
     {% endif %}
     {% if omega.ingress.address and 'manager' in roles %}
@@ -43,6 +39,11 @@ base:
     {#- After docker, because the site's packages may come from Docker's repository, such as docker-compose-plugin. #}
     - packages
     - b2.cli
+    - journal
+    - minion
+    - memory
+    - watchdog
+    - upgrades
     {#- The master registers the tokens before the other agents start: they cache a rejection for up to 30 s. #}
     {% if 'master' in roles %}
     - consul
