@@ -9,7 +9,7 @@ import click
 from omega.ingress.certificate import read_certificate
 from rpiomega.commands import options, rebuild
 from rpiomega.errors import BadInput
-from rpiomega.remote import states
+from rpiomega.remote import reach, states
 from rpiomega.remote.cloud import inventory
 from rpiomega.remote.session import Session
 from rpiomega.repair import renumber
@@ -77,6 +77,7 @@ def up(
     started = time.monotonic()
     inventory.refresh(session)
     names = session.select(nodes)
+    reach.probe_addresses(session.pool, session.site)
     renumbering = renumber.Renumbering(session, renumber.parse_app_addresses(app_addresses))
     if renumbering.is_needed():
         if run := renumbering.run(rebuild.parse_data(session, data), reboot, allow):

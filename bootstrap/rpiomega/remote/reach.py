@@ -21,7 +21,7 @@ from omega.system import layout
 from rpiomega import revision
 from rpiomega.errors import Refused
 from rpiomega.remote import known_hosts, ssh_config
-from rpiomega.remote.ssh import Pool, Remote
+from rpiomega.remote.ssh import CONNECT_TIMEOUT, Pool, Remote
 from rpiomega.remote.ssh_errors import SshError
 from rpiomega.site import Site, SiteNode
 
@@ -107,6 +107,18 @@ def connected(
     return found
 
 
+def probe_addresses(pool: Pool, site: Site) -> None:
+    """Start probing the addresses that the nodes are yet to get, once for all connections until a board moves.
+
+    An unused address takes seconds to fail, and `up` connects to a blank board several times.
+    """
+    nodes = [node for node in site.home_nodes.values() if node.host and node.host != node.address]
+    threads = ThreadPoolExecutor(max(len(nodes), 1))
+    for node in nodes:
+        pool.is_free[node.address] = threads.submit(board(pool, site, node).is_address_free)
+    threads.shutdown(wait=False)
+
+
 @contextlib.contextmanager
 def explain_master_down(site: Site, name: str) -> Iterator[None]:
     """Add notes to the error of connecting to a master that is down. They are printed only if it ends the command."""
@@ -175,6 +187,12 @@ class BoardConnection(Remote):
         if self._same_key(host, address):
             # The node has moved. Its former address may be free or belong to another machine, so errors there mislead.
             return self._first([address], timeout, errors) or self._first([host], timeout, [])
+        if is_free := self.pool.is_free.get(address):
+            at_host = self._identify(host, timeout, [])
+            if is_free.result() and at_host:
+                self._check_mark(host, at_host)
+                return host
+            self.pool.is_free.pop(address, None)
         with ThreadPoolExecutor(1) as other:
             probing = other.submit(self._probe, address, timeout)
             try:
@@ -198,6 +216,11 @@ class BoardConnection(Remote):
         if at_address.error:
             errors.append(at_address.error)
         return self._renamed(host, timeout)
+
+    def is_address_free(self) -> bool:
+        """Return whether no SSH server answers at the node's address, and the node is not known to have moved there."""
+        address = self.node.address
+        return not self._same_key(self.node.host, address) and not self._probe(address, CONNECT_TIMEOUT).fingerprint
 
     def _renamed(self, host: str, timeout: float) -> str:
         """Return NODE.local if the node answers there, else "".

@@ -14,7 +14,7 @@ import tempfile
 import threading
 import time
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO, Any, NoReturn
@@ -95,6 +95,7 @@ class Pool:
         self.idle: dict[str, subprocess.Popen[bytes]] = {}  # by control path; see `Remote.set_aside`
         self.located: dict[str, Remote] = {}  # by node, until it has its address; see `rpiomega.remote.locate`
         self.identified: dict[str, Remote] = {}  # by node; see `rpiomega.remote.reach.connected`
+        self.is_free: dict[str, Future[bool]] = {}  # by address; see `rpiomega.remote.reach.probe_addresses`
         self._remotes: list[Remote] = []
         self._owners: dict[tuple[str, ...], dict[str, list[str]]] = {}
         self._warn = warn
@@ -578,6 +579,7 @@ class Remote:
 
     def end_master(self) -> None:
         """Close the shared connection, if there is one."""
+        self.pool.is_free.clear()  # the board may return at its new address
         if idle := self.pool.idle.pop(self._connection, None):
             boundary.abort(idle)
         if self.at and self.pool.persistent_folder:

@@ -108,6 +108,33 @@ def test_host_is_used_while_the_address_is_free(machines, login):
     assert login(server).connect(0) == HOST
 
 
+def probed_ahead(board):
+    reach.probe_addresses(board.pool, board.site)
+    board.pool.is_free[ADDRESS].result()
+    return board
+
+
+def test_a_free_address_is_probed_once_until_the_board_moves(machines, login, monkeypatch):
+    board = probed_ahead(login(machines("pi", HOST)))
+    with monkeypatch.context() as patch:
+        patch.delattr(reach.BoardConnection, "_probe")
+        assert (board.connect(0), board.connect(0)) == (HOST, HOST)
+    board.end_master()
+    machines("moved", ADDRESS, mark=("home", "pi-1"))
+    assert board.connect(0) == ADDRESS
+
+
+def test_an_address_in_use_is_refused_after_an_early_probe(machines, login):
+    fresh, _pihole = machines("fresh", HOST), machines("pihole", ADDRESS)
+    assert refused(probed_ahead(login(fresh))).kind == "identity"
+
+
+def test_a_board_that_boots_after_an_early_probe_is_found_at_its_address(machines, login):
+    board = probed_ahead(login(machines("unrelated", OTHER)))
+    machines("pi", ADDRESS, mark=("home", "pi-1"))
+    assert board.connect(0) == ADDRESS
+
+
 def test_the_mark_of_this_site_and_node_is_enough(machines, login):
     server = machines("pi", ADDRESS, mark=("home", "pi-1"))
     assert login(server).connect(0) == ADDRESS
