@@ -123,3 +123,10 @@ def test_the_dependencies_that_a_power_cut_left_missing_are_installed_first(syst
     system.error = lambda words: "" if ["install"] in system.runs or words == ["update"] else unmet
     system.install_salt()
     assert {"salt-minion", "docker-ce"} <= system.installed
+
+
+def test_after_a_power_cut_salts_python_is_not_asked(system, tmp_path, monkeypatch):
+    (tmp_path / "dpkg").mkdir()
+    (tmp_path / "dpkg" / salt_onedir.apt.JOURNAL).write_text("salt-minion\n")
+    monkeypatch.delattr(salt_onedir, "missing_libraries")
+    assert Onedir(system.board, "3008", False, AptRepository("http://salt.test", KEY_URL, FINGERPRINT)).check()

@@ -115,6 +115,8 @@ class Onedir:
 
     def check(self) -> Diff:
         """Return what is missing."""
+        if apt.interrupted() and not apt.in_use():  # Salt's programs may be empty files
+            return Diff(["finish the interrupted installation of packages"])
         diff = Diff()
         change = self._sources()
         for path, text in change.files.items():
