@@ -261,7 +261,7 @@ def force_new_cluster(confirm):
     """
     Restart the swarm with this node as its only manager, after all other managers are permanently lost.
 
-    This is the last resort (see `rpiomega help troubleshooting`). The swarm keeps its ClusterID, workers and services.
+    The last resort: `rpiomega help troubleshooting quorum-lost`. The swarm keeps its ClusterID, workers and services.
     Refused while Consul has no leader, while the swarm has a leader, while another manager is alive in Consul or
     listens on its swarm port, and with autolock on.
 

@@ -144,7 +144,9 @@ def check_label(spec: Spec) -> None:
     problems = list(owner_labels.unknown_kinds(labels, service_data.EXEMPTIONS))
     problems += owner_labels.unknown_mounts(labels, targets, sources)
     if problems:
-        raise SwarmError("refused", "; ".join(problems), "see `rpiomega help stacks`", f"service {spec['Name']}")
+        raise SwarmError(
+            "refused", "; ".join(problems), "see `rpiomega help compose labels`", f"service {spec['Name']}"
+        )
 
 
 def check_remote(spec: Spec, site: dict[str, Any]) -> str:

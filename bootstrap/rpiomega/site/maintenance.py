@@ -38,7 +38,7 @@ class Upgrades(Section):
 
 
 class Updates(Section):
-    """Unattended updates of the apps that have `x-update: auto`."""
+    """Unattended updates of the apps that have `x-update: auto`, or were deployed with `--update auto`."""
 
     window: TimeWindow = Field(
         "05:30-06:30", description="When an update may begin, in the master's time zone. Equal times: all day."
@@ -49,7 +49,7 @@ class Updates(Section):
 class Replication(Section):
     """A btrfs pool on each manager, for the apps of `rpiomega deploy --replicate`. Experimental."""
 
-    size: Size = Field("", description="Of each pool, such as `8G`; it can only grow. Empty: no replication.")
+    size: Size = Field("", description="Size of each pool, such as `8G`; it can only grow. Empty: no replication.")
     # With more, a single failed copy would exceed `omega.system.limits.COPY_AGE`, and prevent a failover.
     interval: int = Field(60, ge=10, le=120, description="Seconds between two copies. Below 60, use SSDs, not cards.")
 

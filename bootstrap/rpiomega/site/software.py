@@ -172,7 +172,7 @@ class Packages(Section):
 class Formula(Section):
     """The git source of the master's copy of the formula."""
 
-    remote: Remote = Field("", description="Git remote; empty: the commit that `rpiomega bootstrap` uploads.")
+    remote: Remote = Field("", description="Git remote; empty: the commit that `rpiomega up` or `apply` uploads.")
     branch: Branch = Field("main", description="Branch or tag.")
     signers: list[Signer] = Field(
         [],

@@ -116,7 +116,7 @@ Remote = _string(
     r"(?!-)(?!.*(?i:https?)://[^/]*@)(?!.*://[^/@\[\]]*:(?!\d*(?:/|$)))(?!.*://[^/@]*%3[aA][^/@]*@)"
     r"(?![^/@:]+:[^/@:]+@[^/@:]+[:/].*[^/]).*",
     "a git remote without credentials",
-    "give root on the master a deploy key or a credential helper (`rpiomega help nodes upgrade`)",
+    "give root on the master a deploy key or a credential helper (`rpiomega help nodes follow-a-git-remote`)",
     sensitive=True,
 )
 Signer = _string(

@@ -23,8 +23,8 @@ if TYPE_CHECKING:
 TIMEOUT = 150  # seconds per call; the worker also has a timeout per HTTP request
 HINTS = {
     "missing": "run `salt-call state.apply b2`; it needs Python 3.10 and b2 4.5 or newer",
-    "no_credentials": "set them under b2.credentials in the site file, see `rpiomega help states`",
-    "bad_file": "correct the file, then apply the state b2 again (`rpiomega help states`)",
+    "no_credentials": "set them under b2.credentials in the site file, see `rpiomega help states the-b2-command`",
+    "bad_file": "correct the file, then apply the state b2 again (`rpiomega help states the-b2-command`)",
     "denied": "check key_id and key in the master's secrets/b2 folder",
     "not_allowed": "use a key with the required capability",
     "not_found": "check the name, and that it belongs to the key's account",

@@ -389,7 +389,8 @@ def _volume_copies(cluster: ClusterView) -> Iterator[Finding]:
                 f"it is in use on {' and '.join(sorted(in_use))}"
             )
             hint = (
-                f"compare the copies (`rpiomega help apps stacks`); to delete this one, on {extra[0]}: "
+                "compare the copies (`rpiomega help apps pin-a-manually-created-service`); "
+                f"to delete this one, on {extra[0]}: "
                 f"docker ps -aq --filter volume={volume} | xargs -r docker rm; docker volume rm {volume}"
             )
             yield Finding(extra[0], "volume-copies", "error", message, hint)
