@@ -58,6 +58,7 @@ upgrades.package:
   pkg.installed:
     - name: {{ omega.packages.groups.upgrades | first }}
     - install_recommends: False
+    - cache_valid_time: 900
     - require:
       - file: upgrades.config
 

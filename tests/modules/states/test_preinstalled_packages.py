@@ -103,8 +103,9 @@ def test_no_state_trusts_the_package_lists_of_a_blank_board(highstate):
     site, settings = site_with(EVERYTHING)
     chunks = highstate(settings, "pi4", site.monitoring_deputy)
     before_docker = chunks[: [chunk["__id__"] for chunk in chunks].index("docker.repository")]
-    assert "upgrades.package" in [chunk["__id__"] for chunk in before_docker]
-    assert [chunk["__id__"] for chunk in before_docker if "cache_valid_time" in chunk] == []
+    trusting = [chunk for chunk in chunks if "cache_valid_time" in chunk]
+    assert "upgrades.package" in [chunk["__id__"] for chunk in trusting]
+    assert [chunk["__id__"] for chunk in trusting if chunk in before_docker] == []
 
 
 def test_the_sites_own_packages_are_left_to_their_state_which_starts_their_daemons():
