@@ -159,9 +159,10 @@ def install_unsynced(packages: Sequence[str], env: Mapping[str, str] | None = No
     if upgrades := [f"{name}={version}" for name, installed, version in plan if installed]:
         _install(upgrades, ["--only-upgrade", "--no-remove"])
     pinned = {package.partition("=")[0]: package for package in desired}
-    new = [pinned.get(name, name) for name, installed, _version in plan if not installed]
-    if new:
-        files.write(_journal(), "".join(f"{package}\n" for package in new))
+    new = [name for name, installed, _version in plan if not installed]
+    # The repair would replace the configuration files that a removed package has left.
+    if new and "config-files" not in statuses(new).values():
+        files.write(_journal(), "".join(f"{pinned.get(name, name)}\n" for name in new))
         result = _get("-o", "Dpkg::Options::=--force-unsafe-io", *arguments, env=env)
         _close_journal()
         if not result.returncode:

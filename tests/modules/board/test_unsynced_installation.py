@@ -105,3 +105,10 @@ def test_outdated_lists_are_updated(repository, tmp_path):
     repository.offer("1:1", others=dict.fromkeys([*NAMES, "new"], "1"), files=["new"])
     apt.install_unsynced(["new"])
     assert (contents(tmp_path)["bin/new"], apt.interrupted()) == ("1", False)
+
+
+def test_the_configuration_that_a_removed_package_has_left_is_not_put_at_risk(repository, tmp_path, monkeypatch):
+    subprocess.run(["dpkg", "--remove", "owners"], check=True)
+    monkeypatch.delattr(apt, "_close_journal")
+    apt.install_unsynced(["engine", "owners"])
+    assert (contents(tmp_path)["etc/owners"], apt.missing(NAMES), apt.interrupted()) == ("edited", [], False)
