@@ -193,9 +193,8 @@ class PortSearch:
 
         distinct: dict[tuple[str, int], _Choice] = {}
         for choice in choices:
-            site = (
-                80 if choice.found.port in routes.WEB_PORTS else choice.found.port
-            )  # the same one, with and without TLS
+            # The same one, with and without TLS.
+            site = 80 if choice.found.port in routes.WEB_PORTS else choice.found.port
             distinct.setdefault((choice.found.service, site), choice)
         return list(distinct.values())
 
