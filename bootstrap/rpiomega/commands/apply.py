@@ -71,8 +71,8 @@ def up(
     After `rpiomega init`, it also mounts the backup disk, gets the certificate, makes the first backup and writes the
     recovery kit. It asks only for sudo's password, in its first seconds.
 
-    If the site file gives a node another address, the whole cluster follows after a confirmation: see `rpiomega help
-    new-router`.
+    If the site file gives a node another address, the whole cluster follows after a confirmation: see
+    `rpiomega help boards move-to-a-new-router`.
     """
     started = time.monotonic()
     inventory.refresh(session)
