@@ -221,7 +221,9 @@ def _unpack_again() -> None:
             archives = glob.glob(f"{folder}/*.deb")
             _require_success(_when_unlocked(lambda: _finish(*DPKG, "--unpack", *archives)), doing)
         # This fails for a package whose dependencies are missing. It has no configuration files yet.
-        _when_unlocked(lambda: _finish("dpkg", *RESET_CONFFILES, "--configure", *names))
+        result = _when_unlocked(lambda: _finish("dpkg", *RESET_CONFFILES, "--configure", *names))
+        if _lock_error(result):
+            _require_success(result, doing)
     _close_journal()
 
 

@@ -112,3 +112,19 @@ def test_the_configuration_that_a_removed_package_has_left_is_not_put_at_risk(re
     monkeypatch.delattr(apt, "_close_journal")
     apt.install_unsynced(["engine", "owners"])
     assert (contents(tmp_path)["etc/owners"], apt.missing(NAMES), apt.interrupted()) == ("edited", [], False)
+
+
+def test_a_repair_that_cannot_reset_the_configuration_files_stays_due(repository, tmp_path, monkeypatch):
+    install_until_the_cut(tmp_path, monkeypatch)
+    finish = apt._finish
+    locked = apt.Result(2, "dpkg: error: dpkg frontend lock was locked by another process with pid 7")
+
+    def busy(*command, **options):
+        return locked if "--force-confnew" in command else finish(*command, **options)
+
+    with monkeypatch.context() as patch, pytest.raises(apt.AptError, match="pid 7"):
+        patch.setattr(apt, "_finish", busy)
+        patch.setattr(apt, "LOCK_TIMEOUT", 0)
+        apt.repair()
+    assert apt.repair()
+    assert contents(tmp_path)["etc/engine"] == "1"
