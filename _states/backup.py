@@ -46,7 +46,7 @@ def restic_installed(
 
         backup.restic:
           backup.restic_installed:
-            - version: 0.19.1
+            - version: 0.20.0
     """
     ret = _ret(name, "restic is installed")
     try:

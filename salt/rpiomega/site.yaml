@@ -80,7 +80,7 @@ site:
       every: weekly
     ping: ''
     restic:
-      version: 0.19.1
+      version: 0.20.0
       sha256: {}
       mirror: ''
   packages:

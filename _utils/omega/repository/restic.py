@@ -43,7 +43,7 @@ _CACHE_RESERVE = 50_000_000  # bytes
 _MAX_ERROR_LINES = 200
 RETRY_LIMIT = RetryLimit  # tests substitute shorter limits
 SHORT_RETRY = 30  # seconds; the disk does not throttle
-_QUERY_TIMEOUT = 300  # seconds to list the keys, or to remove stale locks
+_QUERY_TIMEOUT = 300  # seconds for a short query, or to remove stale locks
 _STOP_TIMEOUT = 20  # seconds for restic to remove its lock after SIGINT
 
 
@@ -279,12 +279,29 @@ def snapshots(repository: Repository, tags: Sequence[str] = (), lock: bool = Tru
     :param tags: return only snapshots that have all of these tags
     :param lock: False: do not wait for an exclusive lock, which a dead node may have left
     """
-    options = ["--tag", ",".join(tags)] if tags else []
-    if not lock:
-        options.append("--no-lock")
-    listed = run(repository, ["snapshots", *options])
+    command = ["snapshots"] if lock else ["snapshots", "--no-lock"]
+    selection = ["--tag", ",".join(tags)] if tags else []
+    listed = _list_past_garbled(repository, command, selection)
     _remember_key(repository)  # each operation begins with a listing
     return validated((item for item in listed if "time" in item), tags)
+
+
+def _list_past_garbled(repository: Repository, command: list[str], selection: list[str]) -> list[dict[str, Any]]:
+    """Since 0.20, restic lists nothing if a snapshot is garbled. The others must stay usable; the drill reports it."""
+    names: list[str] = []
+    while True:
+        try:
+            return run(repository, [*command, *(names or selection)])
+        except ResticError as error:
+            garbled = re.search("failed to load snapshot ([0-9a-f]+)", error.message)
+            if error.kind != "damaged" or not garbled:
+                raise
+            candidates = names or _plain_output(repository, "list", "snapshots").split()
+            names = [name for name in candidates if not name.startswith(garbled[1])]
+            if names == candidates:
+                raise
+            if not names:
+                return []
 
 
 def _remember_key(repository: Repository) -> None:
@@ -313,12 +330,16 @@ def _key_hint_file(repository: Repository) -> str:
 
 def repository_id(repository: Repository) -> str:
     """Return the ID that a repository got when it was created. Raise ResticError."""
-    # `run` reads one JSON object from each line, but this command indents its output.
-    command = [repository.program, "cat", "config", "--no-lock", "--no-cache"]
-    try:
-        return str(json.loads(run_program(command, 300, env=_environment(repository)).stdout)["id"])
-    except (ValueError, KeyError):  # restic prints nothing if it fails
-        raise ResticError("unreachable", f"cannot read the ID of {repository.url}", "try again") from None
+    return str(json.loads(_plain_output(repository, "cat", "config"))["id"])
+
+
+def _plain_output(repository: Repository, *arguments: str) -> str:
+    """Return the output of a query that does not print one JSON object in each line, as `run` expects."""
+    command = [repository.program, *arguments, "--no-lock", "--no-cache"]
+    result = run_program(command, _QUERY_TIMEOUT, env=_environment(repository))
+    if result.returncode:
+        raise ResticError("unreachable", f"`restic {' '.join(arguments)}` has failed for {repository.url}", "try again")
+    return result.stdout
 
 
 def _exit_with_parent() -> None:

@@ -11,7 +11,7 @@ from omega.system.vendor import InstallError, parse_version
 OLDEST = (0, 17, 0)  # --stdin-from-command and the exit codes 10 to 12 came with 0.17
 REQUIREMENT = f"restic {OLDEST[0]}.{OLDEST[1]} or newer"
 RELEASES = "https://github.com/restic/restic/releases/download"
-NEWEST_TESTED = "0.19.1"
+NEWEST_TESTED = "0.20.0"
 # Checksums of the .bz2 files, from the release's SHA256SUMS.
 SHA256 = {
     "0.19.1": {
@@ -19,11 +19,16 @@ SHA256 = {
         "arm64": "a5f64aaab53d51e311fa3829124c5b703f2d14cf187d8640b6be3b2b49376465",
         "arm": "1edc5f67b0dd0d028586ab28c34b4da7522eabce933b3f6cd04f9ea184c2a502",
     },
+    "0.20.0": {
+        "amd64": "0ccd9fa7885074a24603b051e01bf9bd8b5e45d6a1791e9d9887e9e9372107f7",
+        "arm64": "1188daded239bccb5952a01d2ad33e77a0d3dc34f9d9fc1e7fdda618d44938ef",
+        "arm": "34fcedbb2493ade701e166af0cef5ea3d3f5aad1b0c268c7105e1ec511b7d7e1",
+    },
 }
 # The same for a workstation with macOS, of the release NEWEST_TESTED.
 DARWIN_SHA256 = {
-    "amd64": "c38d579622cf602f665234c5a8c315030b6cf70656028fe6dc29a786b60e5f35",
-    "arm64": "7be0a144ccc377880f294204aa271d76e4b79554b42a751151d425ce6ebac143",
+    "amd64": "21f0070ef2bc6f3da2e33c070628e3e026e5237ba5fcddb1f9e0e8cabdd809d5",
+    "arm64": "0962c515acd9fb6937a658e9d8505200f72a6a0c6a2d334c0290b8002377dfb7",
 }
 ARCHITECTURES = {"amd64": "amd64", "arm64": "arm64", "armhf": "arm", "armel": "arm"}  # {Debian's name: restic's name}
 

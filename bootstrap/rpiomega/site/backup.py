@@ -39,7 +39,7 @@ class DrillSchedule(Section):
 class Restic(Section):
     """The upstream restic binary, which is installed if the distribution's package is older than 0.17."""
 
-    version: ResticVersion = Field("0.19.1", description="Version of the upstream binary.")
+    version: ResticVersion = Field("0.20.0", description="Version of the upstream binary.")
     sha256: dict[Literal["amd64", "arm64", "arm"], Sha256] = Field(
         {},
         description="SHA-256 of the upstream `.bz2` file for each architecture; required for a non-default `version`.",

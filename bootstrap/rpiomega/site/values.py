@@ -260,7 +260,7 @@ Pattern = _string(
 )
 Sha256 = _string(r"[0-9a-f]{64}", "a SHA-256 checksum", "use 64 lowercase hexadecimal digits")
 ResticVersion = _string(
-    r"(0\.(1[7-9]|[2-9]\d)|[1-9]\d*\.\d+)\.\d+", "a restic version (0.17.0 or newer)", 'example: "0.19.1"'
+    r"(0\.(1[7-9]|[2-9]\d)|[1-9]\d*\.\d+)\.\d+", "a restic version (0.17.0 or newer)", 'example: "0.20.0"'
 )
 AppName = _string(
     r"[a-z0-9]([a-z0-9_-]{0,61}[a-z0-9])?", "a project name", "use lowercase letters, digits, and inner - and _"

@@ -1,5 +1,6 @@
 """Snapshots and repositories that root on a node has forged, read by its replacement, the master or the workstation."""
 
+import contextlib
 import os
 import pathlib
 import pwd
@@ -241,7 +242,8 @@ def test_a_manifest_must_be_a_regular_file(bare):
 def test_the_id_of_a_repository_is_no_path_on_the_master(bare, system):
     """restic names its cache directory after the ID in the repository's configuration."""
     restic_repository.edit(bare.root / "repository/config", id=f"{'../' * 20}{system}/marker")
-    retention.forget(bare.repository, {"daily": 7})
+    with contextlib.suppress(restic.ResticError):  # since 0.20, restic stops if it cannot create its cache
+        retention.forget(bare.repository, {"daily": 7})
     assert os.listdir(system) == ["job"]
 
 

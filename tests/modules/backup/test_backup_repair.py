@@ -90,3 +90,13 @@ def test_a_file_whose_transfer_breaks_off_does_not_count_as_damaged():
     server._request = lambda *_: SimpleNamespace(read=io.BytesIO(b"half").read, length=4)
     with pytest.raises(OSError, match="only a part"):
         server._is_damaged(f"snapshots/{hashlib.sha256(b'halfhalf').hexdigest()}")
+
+
+def test_a_garbled_snapshot_stops_neither_the_first_backup_nor_the_restore_of_another(site):
+    worker = site.configure("pi2")
+    for _ in range(2):
+        add_file(site, "pi2", "snapshots", GARBAGE)
+    assert restic.snapshots(worker) == []
+
+    assert site.back_up(worker, "first")["ok"]
+    assert [letter(site, worker, snapshot) for snapshot in restic.snapshots(worker, ["rpiomega"])] == ["first"]

@@ -58,7 +58,7 @@ def test_each_node_has_its_timers_and_the_master_the_retention_timer(render):
     assert ("backup.repositories", "backup") not in worker
     assert worker["rpiomega-backup-forget.timer", "service"]["fun"] == "dead"
     assert worker["backup.files", "backup"]["settings"]["keep"] == {"daily": 7, "weekly": 4, "monthly": 6}
-    assert worker["backup.restic", "backup"]["version"] == "0.19.1"
+    assert worker["backup.restic", "backup"]["version"] == "0.20.0"
 
 
 @pytest.mark.usefixtures("units_installed")

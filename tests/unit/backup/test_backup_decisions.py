@@ -30,25 +30,25 @@ def facts(**changed):
     return install.InstallFacts(**{**bare, **changed})
 
 
-def decide(version="0.19.1", sha256=None, mirror="", **changed):
+def decide(version="0.20.0", sha256=None, mirror="", **changed):
     return install.plan(version, sha256 or {}, mirror, facts(**changed))
 
 
-OURS = {"stamp": {"version": "0.19.1", "archive": restic_release.SHA256["0.19.1"]["arm64"], "binary": B}, "binary": B}
+OURS = {"stamp": {"version": "0.20.0", "archive": restic_release.SHA256["0.20.0"]["arm64"], "binary": B}, "binary": B}
 
 
 @pytest.mark.parametrize(
     ("given", "wanted"),
     [
         # bookworm: the vendor's, whatever package is there
-        ({}, {"restic": "vendor binary 0.19.1"}),
-        ({"packaged": "0.14.0-1+b1"}, {"restic": "vendor binary 0.19.1"}),
+        ({}, {"restic": "vendor binary 0.20.0"}),
+        ({"packaged": "0.14.0-1+b1"}, {"restic": "vendor binary 0.20.0"}),
         ({**OURS}, {}),
         # corrupted on the card: reinstalled, and the existing file is not known to be ours
-        ({**OURS, "binary": A}, {"restic": "vendor binary 0.19.1", install.PROGRAM: "kept as a copy, replaced"}),
+        ({**OURS, "binary": A}, {"restic": "vendor binary 0.20.0", install.PROGRAM: "kept as a copy, replaced"}),
         ({**OURS, "version": "0.19.2", "sha256": {"arm64": A}}, {"restic": "vendor binary 0.19.2"}),
-        ({**OURS, "sha256": {"arm64": A}}, {"restic": "vendor binary 0.19.1"}),
-        ({"binary": A}, {"restic": "vendor binary 0.19.1", install.PROGRAM: "kept as a copy, replaced"}),
+        ({**OURS, "sha256": {"arm64": A}}, {"restic": "vendor binary 0.20.0"}),
+        ({"binary": A}, {"restic": "vendor binary 0.20.0", install.PROGRAM: "kept as a copy, replaced"}),
         # trixie: its package
         ({"offered": "0.18.0-1+b2"}, {"restic": "package 0.18.0-1+b2"}),
         ({"packaged": "0.18.0-1+b2", "offered": "0.18.0-1+b2"}, {}),
@@ -83,9 +83,9 @@ def test_an_unavailable_restic_is_reported_with_a_hint(given, said):
 def test_the_download_matches_the_architecture():
     for debian, vendor in (("amd64", "amd64"), ("arm64", "arm64"), ("armhf", "arm")):
         made = decide(architecture=debian)
-        assert made.url == f"{restic_release.RELEASES}/v0.19.1/restic_0.19.1_linux_{vendor}.bz2"
-        assert made.archive == restic_release.SHA256["0.19.1"][vendor]
-    assert decide(mirror="http://10.0.0.9/restic/").url.startswith("http://10.0.0.9/restic/v0.19.1/")
+        assert made.url == f"{restic_release.RELEASES}/v0.20.0/restic_0.20.0_linux_{vendor}.bz2"
+        assert made.archive == restic_release.SHA256["0.20.0"][vendor]
+    assert decide(mirror="http://10.0.0.9/restic/").url.startswith("http://10.0.0.9/restic/v0.20.0/")
 
 
 def test_the_default_release_is_one_whose_checksums_are_known():

@@ -55,8 +55,8 @@ def live_parent(snapshots: Sequence[dict[str, Any]], paths: Sequence[str]) -> di
 def selection(paths: Sequence[str], patterns: Sequence[str], parent: str = "") -> list[str]:
     """Return the last arguments of `restic backup`."""
     options = ["--no-scan", *(f"--exclude={pattern}" for pattern in patterns)]
-    if parent:
-        options += ["--parent", parent]
+    # Without either option, restic searches all snapshots for a parent, and fails if one of them is garbled.
+    options += ["--parent", parent] if parent else ["--force"]
     return [*options, "--", *paths]
 
 
@@ -111,7 +111,7 @@ def in_place(places: Mapping[str, str]) -> Iterator[None]:
 
 def upload(repository: Repository, arguments: Sequence[str], placeholders: int, on_status: OnStatus) -> dict[str, Any]:
     """Within `in_place`: run `restic backup`, with the base as its parent if there are placeholders."""
-    options = ["--ignore-inode"] if "--parent" in arguments else ["--force"]
+    options = ["--ignore-inode"] if "--parent" in arguments else []
     summary = summary_of(restic.run(repository, ["backup", *options, *arguments], on_status))
     if summary.get("files_unmodified", 0) < placeholders:
         cause = f"snapshot {snapshot_id(summary)[:8]} lacks the content of files that its parent should have had"

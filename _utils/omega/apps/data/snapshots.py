@@ -65,7 +65,7 @@ def upload(repository: Repository, checkpoint: Checkpoint, places: Mapping[str, 
 
 def mark_deleted(repository: Repository, checkpoint: Checkpoint) -> None:
     """Add a tiny snapshot whose tag lets the master forget that of a checkpoint."""
-    restic.run(repository, ["backup", "--tag", DELETED_TAG + checkpoint.snapshot, "--", checkpoint.record])
+    restic.run(repository, ["backup", "--force", "--tag", DELETED_TAG + checkpoint.snapshot, "--", checkpoint.record])
 
 
 def require_space(repository: Repository, draft: Checkpoint) -> None:
