@@ -310,3 +310,19 @@ def test_the_paths_that_entries_name_in_a_projects_folder(host):
         f"{host.folder}/dumps/db.sql": f"the cron job {crontab}:1 (@daily)",
         f"{host.folder}/app/list": f"the cron job {crontab}:2 (@daily)",
     }
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        'tar czf /backup/a.tgz "HOME/my wiki/pages"',
+        r"tar czf /backup/a.tgz ~/my\ wiki/pages",
+        "tar czf /backup/a.tgz ~/'my wiki'/pages",
+        'cd "my wiki" && tar czf /backup/a.tgz ./pages',
+        'date > "$HOME"/"my wiki/pages"',
+    ],
+)
+def test_a_folder_with_a_space_is_found_however_it_is_quoted(host, command):
+    host.write(SPOOL, f"@daily {command.replace(' "HOME', f' "{host.home}')}\n")
+    host.examine()
+    assert list(cron.named_paths(host.cron.found, host.wiki)) == [f"{host.wiki.folder}/pages"]

@@ -42,7 +42,7 @@ _VARIABLE = re.compile(r"""\s*(?:export\s+)?([A-Za-z_]\w*)\s*=\s*["']?(.*?)["']?
 _LINE = re.compile(r"\s*(@\w+|[^#\s]\S*(?:\s+\S+){4})\s+(\S.*)")
 _PLAIN_NAME = re.compile(r"[\w-]+", re.ASCII)  # Debian's cron and run-parts ignore other files
 _OWN_SCRIPT = re.compile(r"(\./|/(home|media|mnt|opt|root|srv|usr/local)/).+")
-_WORD = r"""[^\s;&|<>()'"`=:,]"""
+_WORD = r"[^\s;&|<>()`=:,]"
 
 
 @dataclass(frozen=True)
@@ -141,8 +141,9 @@ class _Reader:
     def __init__(self, folders: list[str]) -> None:
         self.unread: dict[str, str] = {}
         self.folders = {folder: os.path.realpath(folder) for folder in folders}
-        with_spaces = [re.escape(folder) + f"{_WORD}*" for folder in folders if " " in folder]
-        self.word = re.compile("|".join([*with_spaces, f"{_WORD}+"]))
+        # A quoted text may be a command, so a space belongs to a word only within the name of a known folder.
+        names = sorted({name for folder in folders for name in folder.split("/") if " " in name}, reverse=True)
+        self.word = re.compile(f"(?:{'|'.join([*map(re.escape, names), _WORD])})+")
 
     def text(self, path: str) -> str:
         """Return the text of a file; "" for a binary one, and for what is no file."""
@@ -289,8 +290,9 @@ class _Scan:
             self._has_docker |= "docker" in command.lower()
             if variable := _VARIABLE.fullmatch(command):
                 self._variables[variable[1]] = variable[2][:1000]
+            command = re.sub("['\"]", "", command)
             words = self._reader.word.findall(command)
-            self._paths += map(self._absolute, re.findall(rf"""[<>]\s*["']?({_WORD}+)""", command))
+            self._paths += map(self._absolute, re.findall(rf"[<>]\s*({self._reader.word.pattern})", command))
             if docker := self._docker_command(words):
                 self._note_docker(docker)
             elif "cd" in words[:-1]:
