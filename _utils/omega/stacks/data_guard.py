@@ -49,7 +49,6 @@ class DataGuard:
         """Check the stack's services without contacting other nodes. Raise SwarmError ("refused")."""
         self.warnings = []
         for spec in specs:
-            data_rules.check_label(spec)
             self.warnings += data_rules.anonymous_warnings(spec)
             if warning := data_rules.check_remote(spec, self.site):
                 self.warnings.append(warning)

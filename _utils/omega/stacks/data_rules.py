@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from omega.apps.model import owner_labels, read_only_backups
+from omega.apps.model import read_only_backups
 from omega.apps.records import record_store
 from omega.board.site import nodes as site_nodes
 from omega.cluster.swarm.api import SwarmError
@@ -133,20 +133,6 @@ def with_read_only_backups(spec: Spec, deployed: Spec) -> Spec:
 def _read_only_paths(spec: Spec) -> list[str]:
     paths = [mount.source for mount in service_data.local_mounts(spec) if mount.kind == BIND and mount.read_only]
     return list(filter(service_data.may_hold_read_only_data, paths))
-
-
-def check_label(spec: Spec) -> None:
-    """Raise SwarmError if the service's data label has an unknown value, or names a mount that does not exist."""
-    mounts = spec["TaskTemplate"]["ContainerSpec"].get("Mounts") or []
-    targets = [mount.get("Target") or "" for mount in mounts]
-    sources = [mount.get("Source") or "" for mount in mounts]
-    labels = service_data.owner_labels(spec)
-    problems = list(owner_labels.unknown_kinds(labels, service_data.EXEMPTIONS))
-    problems += owner_labels.unknown_mounts(labels, targets, sources)
-    if problems:
-        raise SwarmError(
-            "refused", "; ".join(problems), "see `rpiomega help compose labels`", f"service {spec['Name']}"
-        )
 
 
 def check_remote(spec: Spec, site: dict[str, Any]) -> str:

@@ -12,6 +12,7 @@ from typing import Any
 
 from omega.apps.data import task_volumes
 from omega.apps.images import remote_image
+from omega.apps.model import owner_labels
 from omega.cluster.swarm.api import Engine, SwarmError
 from omega.stacks.data_rules import Spec
 from omega.system import dockerd, service_data
@@ -50,6 +51,24 @@ class ImageVolumes:
         if is_changed:
             raise SwarmError("refused", cause, hint)
         return [f"{cause}; {hint}"]
+
+    def check_label(self, spec: Spec, is_deployed: bool) -> None:
+        """Raise SwarmError if the data label has an unknown value, or names neither a mount nor an image's VOLUME."""
+        container = spec["TaskTemplate"]["ContainerSpec"]
+        mounts = container.get("Mounts") or []
+        targets = [mount.get("Target") or "" for mount in mounts]
+        sources = [mount.get("Source") or "" for mount in mounts]
+        labels = service_data.owner_labels(spec)
+        if any(owner_labels.unknown_mounts(labels, targets, sources)):
+            config = self._read(container["Image"], may_ask_registry=True)
+            if config is None and is_deployed:  # an apply must not fail whenever the registry is down
+                targets += [name for _, name in service_data.exemptions(labels)]
+            targets += (config or {}).get("Volumes") or ()
+        problems = list(owner_labels.unknown_kinds(labels, service_data.EXEMPTIONS))
+        problems += owner_labels.unknown_mounts(labels, targets, sources)
+        if problems:
+            hint = "see `rpiomega help compose labels`"
+            raise SwarmError("refused", "; ".join(problems), hint, f"service {spec['Name']}")
 
     def _read(self, image: str, may_ask_registry: bool) -> dict[str, Any] | None:
         if self._configs.get(image) is None:

@@ -371,6 +371,8 @@ class StackDeployment(StackOperation):
         if self._routing.enabled:
             self._routing.check([item.body for item in services], deployed)
         self._warn(self._routing.warnings)
+        for item in services:
+            self._image_volumes.check_label(item.body, item.body["Name"] in self._deployed_specs)
         self._guard.check([item.body for item in services])
         for item in services:
             item.body = self._guard.guarded(item.body)

@@ -72,6 +72,8 @@ def test_a_running_one_is_not_restarted(plan):
         (spec("nginx"), 0),
         (spec(Mounts=[{"Type": "tmpfs", "Target": DATA}]), 0),
         (spec(Labels={"rpiomega.data": "disposable"}), 0),
+        (spec(Labels={"rpiomega.data": f"disposable:{DATA}"}), 0),
+        (spec(IN_REGISTRY, Labels={"rpiomega.data": f"disposable:{DATA}"}), 0),
         (spec(mode={"ReplicatedJob": {}}), 0),
         (spec(mode={"Replicated": {"Replicas": 2}}), 1),
         (spec("unreadable"), 1),
@@ -80,6 +82,20 @@ def test_a_running_one_is_not_restarted(plan):
 def test_other_services_are_deployed(plan, wanted, warnings):
     stack = plan(wanted)
     assert (bool(stack.changes), len(stack.warnings)) == (True, warnings)
+
+
+@pytest.mark.parametrize("is_recorded", [False, True])
+@pytest.mark.parametrize("label", ["disposible", "shared:/nowhere"])
+def test_a_mistyped_label_is_refused(plan, label, is_recorded):
+    with pytest.raises(SwarmError, match=label.rpartition(":")[2]):
+        plan(spec("nginx", Labels={"rpiomega.data": label}), is_recorded=is_recorded)
+
+
+def test_a_label_for_an_unreadable_image_is_refused_only_for_a_new_service(plan):
+    wanted = spec("unreadable", Labels={"rpiomega.data": f"disposable:{DATA}"})
+    assert not plan(wanted, wanted).changes
+    with pytest.raises(SwarmError, match=DATA):
+        plan(wanted)
 
 
 def test_a_record_is_deployed_as_it_is(plan):

@@ -228,11 +228,6 @@ def test_only_the_label_decides_between_two_copies_of_an_app(swarm):
     assert swarm.deploy_app("b") == ["a"]
 
 
-@pytest.mark.parametrize("label", ["disposible", "shared:/nowhere"])
-def test_a_mistyped_label_is_refused(swarm, label):
-    swarm.refusal(spec("s", label=label))
-
-
 def test_labels_of_data_outlast_the_site_files_and_are_unconfirmed_on_a_new_entry():
     site = {"nodes": {"a": {}}, "swarm": {"labels": "replace"}}
     former = SwarmEntry.of(node("a", state="down", **{MEDIA.label: "here"}))
