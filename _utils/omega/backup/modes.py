@@ -14,7 +14,6 @@ from omega.repository import manifest
 from omega.system import dockerd, service_data
 from omega.system.service_data import is_anonymous
 
-LABEL = owner_labels.BACKUP
 DEFAULT_MODE = "pause"
 
 
@@ -57,7 +56,7 @@ def dump_doubt(volumes: Sequence[Volume], facts: BackupFacts, settings: BackupSe
 
 
 def _has_own_mode(volume: Volume, settings: BackupSettings) -> bool:
-    return volume.name in settings.volumes or LABEL in volume.labels
+    return volume.name in settings.volumes or owner_labels.BACKUP in volume.labels
 
 
 def opt_out_reason(
@@ -83,7 +82,7 @@ def is_labelled_shared(volume: Volume, users: tuple[BackupContainer, ...]) -> bo
 
 
 def _labelled(users: tuple[BackupContainer, ...]) -> tuple[BackupContainer, ...]:
-    return tuple(item for item in users if item.labels.get(LABEL) in ("no", "dump"))
+    return tuple(item for item in users if item.labels.get(owner_labels.BACKUP) in ("no", "dump"))
 
 
 def _other_writers(volume: Volume, containers: tuple[BackupContainer, ...], facts: BackupFacts) -> list[str]:
@@ -108,10 +107,14 @@ def _requested_mode(
     """
     if volume.name in settings.volumes:
         requested = [(settings.volumes[volume.name], "the site file")]
-    elif LABEL in volume.labels:
-        requested = [(volume.labels[LABEL], f"volume {volume.name}")]
+    elif owner_labels.BACKUP in volume.labels:
+        requested = [(volume.labels[owner_labels.BACKUP], f"volume {volume.name}")]
     else:
-        requested = [(item.labels[LABEL], _label_source(item)) for item in users if LABEL in item.labels]
+        requested = [
+            (item.labels[owner_labels.BACKUP], _label_source(item))
+            for item in users
+            if owner_labels.BACKUP in item.labels
+        ]
     if not requested and volume_path(volume) in facts.libraries:
         return "hot", ()  # its files are written once; its group follows that of the database that names them
     # A dict removes the duplicates that come from the tasks of one service.
@@ -119,7 +122,7 @@ def _requested_mode(
     modes = [DEFAULT_MODE if request in invalid else request[0] for request in requested]
     chosen = next((mode for mode in owner_labels.BACKUP_MODES if mode in modes), DEFAULT_MODE)
     return chosen, tuple(
-        f"invalid label {LABEL}={ascii(value)[1:-1][:40]} on {source} (expected hot, pause, dump or no): "
+        f"invalid label {owner_labels.BACKUP}={ascii(value)[1:-1][:40]} on {source} (expected hot, pause, dump or no): "
         f"using mode {chosen}"
         for value, source in invalid
     )

@@ -6,6 +6,7 @@ import os
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, replace
 
+from omega.apps.model import owner_labels
 from omega.apps.model.naming import APP_LABEL, SUPERVISOR_LABEL
 from omega.backup.facts import (
     BackupContainer,
@@ -30,7 +31,7 @@ from omega.backup.groups import (
     is_system_location,
     mount_hint,
 )
-from omega.backup.modes import LABEL, dump_doubt, is_labelled_shared, managed_by_rpiomega, mode_of, opt_out_reason
+from omega.backup.modes import dump_doubt, is_labelled_shared, managed_by_rpiomega, mode_of, opt_out_reason
 from omega.repository import catalog
 from omega.repository.restic import escape_pattern
 from omega.system import dockerd, layout
@@ -318,7 +319,7 @@ def _running_databases(members: list[Volume], users: _Users) -> dict[_Database, 
     databases: dict[_Database, set[str]] = {}
     for volume in members:
         for item in users[volume.name]:
-            if item.labels.get(f"{LABEL}.dump") and item.status == "running":
+            if item.labels.get(owner_labels.DUMP) and item.status == "running":
                 databases.setdefault(_database_key(item), set()).update(item.volumes)
     return databases
 
@@ -347,12 +348,12 @@ def _database_key(container: BackupContainer) -> _Database:
     named = tuple(sorted(name for name in container.volumes if not is_anonymous(name)))
     # A standalone container that may keep its data in an anonymous volume counts as a separate database.
     fallback = container.name if len(named) < len(container.volumes) else ""
-    return named, container.labels.get(f"{LABEL}.dump", ""), container.labels.get(dockerd.SERVICE_NAME) or fallback
+    return named, container.labels.get(owner_labels.DUMP, ""), container.labels.get(dockerd.SERVICE_NAME) or fallback
 
 
 def _belongs_to(container: BackupContainer, database: _Database) -> bool:
     """Return whether a container belongs to this database, or has no dump command."""
-    return not container.labels.get(f"{LABEL}.dump") or _database_key(container) == database
+    return not container.labels.get(owner_labels.DUMP) or _database_key(container) == database
 
 
 def _is_app_folder(volume: Volume) -> bool:
@@ -369,10 +370,10 @@ def _add_group(members: list[Volume], mode: str, users: _Users, warnings: tuple[
         group = BackupGroup(name, mode, paths, tuple(members), containers=containers, warnings=warnings)
         draft.groups.append(replace(group, is_library=mode == "hot" and set(paths) <= set(draft.facts.libraries)))
         return
-    dumpable = [item for item in containers if item.labels.get(f"{LABEL}.dump")]
+    dumpable = [item for item in containers if item.labels.get(owner_labels.DUMP)]
     running = [item for item in dumpable if item.status == "running"]
     if not dumpable:
-        cause = f"the mode is dump, but no container that uses the volume has the label {LABEL}.dump"
+        cause = f"the mode is dump, but no container that uses the volume has the label {owner_labels.DUMP}"
         draft.failed.append(
             FailedItem(name, mode, cause, "add the label with a command that writes the dump to stdout")
         )
@@ -393,7 +394,7 @@ def _add_group(members: list[Volume], mode: str, users: _Users, warnings: tuple[
                 (),
                 tuple(members),
                 containers=(running[0],),
-                dump=running[0].labels[f"{LABEL}.dump"],
+                dump=running[0].labels[owner_labels.DUMP],
                 warnings=warnings,
             )
         )

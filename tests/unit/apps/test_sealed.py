@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from omega.apps.model import mounts, naming
+from omega.apps.model import mounts, naming, owner_labels
 from omega.apps.model.state import DataState
 from omega.apps.model.version import AppVersion
 from omega.apps.run import docker_api
@@ -242,7 +242,7 @@ def test_a_drill_fails_only_for_a_copy_that_was_tried(monkeypatch):
     monkeypatch.setattr(copies, "start", crash)
     drill = app_drill.AppDrill([snapshot], None, None)
     assert "/dev/zero" in drill.check(version_of(web={"devices": ["/dev/zero"]}))
-    assert app_drill.LABEL in drill.check(version_of(web={"labels": {app_drill.LABEL: "no"}}))
+    assert owner_labels.START in drill.check(version_of(web={"labels": {owner_labels.START: "no"}}))
     assert drill.check(version_of(web={"image": "updated"}))
     with pytest.raises(RestoreError):
         drill.check(version)

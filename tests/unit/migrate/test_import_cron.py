@@ -315,7 +315,7 @@ def test_the_paths_that_entries_name_in_a_projects_folder(host):
 @pytest.mark.parametrize(
     "command",
     [
-        'tar czf /backup/a.tgz "HOME/my wiki/pages"',
+        'tar czf /backup/a.tgz "FOLDER/pages"',
         r"tar czf /backup/a.tgz ~/my\ wiki/pages",
         "tar czf /backup/a.tgz ~/'my wiki'/pages",
         'cd "my wiki" && tar czf /backup/a.tgz ./pages',
@@ -323,6 +323,6 @@ def test_the_paths_that_entries_name_in_a_projects_folder(host):
     ],
 )
 def test_a_folder_with_a_space_is_found_however_it_is_quoted(host, command):
-    host.write(SPOOL, f"@daily {command.replace(' "HOME', f' "{host.home}')}\n")
+    host.write(SPOOL, f"@daily {command.replace('FOLDER', host.wiki.folder)}\n")
     host.examine()
     assert list(cron.named_paths(host.cron.found, host.wiki)) == [f"{host.wiki.folder}/pages"]

@@ -30,7 +30,6 @@ from omega.system.errors import Failure, Refused
 if TYPE_CHECKING:
     from docker import DockerClient
 
-LABEL = owner_labels.START
 START_TIMEOUT = 300.0  # seconds
 MAX_SIZE = 20 * 10**9  # bytes; more is not downloaded and written every week
 _DAY = 86400
@@ -168,8 +167,8 @@ class AppDrill:
     def _plan(self, version: AppVersion) -> AppCopy:
         """Return the copy of an app. Raise Refused if a failure to start it would say nothing about its backup."""
         app = version.name
-        if any(service["labels"].get(LABEL) in owner_labels.NO for service in version.services.values()):
-            raise Refused("opted_out", f"it has the label {LABEL}")
+        if any(service["labels"].get(owner_labels.START) in owner_labels.NO for service in version.services.values()):
+            raise Refused("opted_out", f"it has the label {owner_labels.START}")
         definition.require_sealable(version)
         if App(app).data_state().stopped:
             raise Refused("stopped", "it is stopped")
@@ -202,7 +201,7 @@ def _start_copy(planned: AppCopy, sealed: AppVersion, backup: str) -> None:
             raise Refused("no_space", cause) from error
         app = planned.version.name
         cause = "; ".join([f"did not start from {backup}: {error.message}", *planned.caveats])
-        hint = f'`rpiomega try {app}` shows why; if it cannot start sealed, add the label {LABEL}: "no"'
+        hint = f'`rpiomega try {app}` shows why; if it cannot start sealed, add the label {owner_labels.START}: "no"'
         raise _NotStarted("not_restored", cause, hint) from error
 
 

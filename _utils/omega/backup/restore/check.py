@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from omega.apps.model import owner_labels
-from omega.backup import dump, modes
+from omega.backup import dump
 from omega.backup.facts import Volume, mount_name, volume_path
 from omega.backup.restore import compare
 from omega.board.docker.engine import EngineError, api_errors
@@ -62,7 +62,7 @@ def service_checks(manifest: dict[str, Any]) -> list[ServiceCheck]:
         for container in volume.get("containers") or ():
             labels = container.get("labels") or {}
             command = labels.get(owner_labels.CHECK)
-            if command and ("dump" in manifest or labels.get(modes.LABEL) != "dump"):
+            if command and ("dump" in manifest or labels.get(owner_labels.BACKUP) != "dump"):
                 service = ServiceCheck(
                     container["name"], container.get("image", ""), container.get("image_id", ""), command
                 )

@@ -29,8 +29,6 @@ from omega.system.polling import until, until_clear
 if TYPE_CHECKING:
     from docker import DockerClient
 
-LABEL = owner_labels.RESTORE
-DUMP_LABEL = owner_labels.DUMP
 TIMEOUT = 6 * 3600  # seconds
 ACCEPT_TIMEOUT = 60.0  # seconds to retry while a freshly started server refuses connections
 _OUTPUT_TAIL = 2000
@@ -42,7 +40,11 @@ def running_container(users: Iterable[BackupContainer]) -> BackupContainer | Non
     The container must have both commands as its own labels. A command from a manifest runs only in a temporary
     container.
     """
-    labelled = (container for container in users if container.labels.get(LABEL) and container.labels.get(DUMP_LABEL))
+    labelled = (
+        container
+        for container in users
+        if container.labels.get(owner_labels.RESTORE) and container.labels.get(owner_labels.DUMP)
+    )
     return next((container for container in labelled if container.status == "running"), None)
 
 
@@ -51,14 +53,16 @@ def restore_command(manifest: dict[str, Any], container: BackupContainer | None)
 
     :raises RestoreError: not_restored: there is no restore command
     """
-    command = (container.labels if container else _saved_container(manifest)["labels"]).get(LABEL)
+    command = (container.labels if container else _saved_container(manifest)["labels"]).get(owner_labels.RESTORE)
     if not command:
         path = manifest["dump"]["path"]
         hint = (
             "add the label (see `rpiomega help backup backup-of-databases`), "
             f"or extract the dump with `rpiomega restore file NODE:{path}`"
         )
-        raise RestoreError("not_restored", f"the backup is a dump, but the service has no {LABEL} label", hint)
+        raise RestoreError(
+            "not_restored", f"the backup is a dump, but the service has no {owner_labels.RESTORE} label", hint
+        )
     return str(command)
 
 
@@ -90,7 +94,7 @@ def load_into_container(client: DockerClient, container: BackupContainer, path: 
     :raises RestoreError: not_restored: the dump command or the restore command failed
     """
     try:
-        dump.write(client, container, container.labels[DUMP_LABEL], kept)
+        dump.write(client, container, container.labels[owner_labels.DUMP], kept)
     except ResticError as error:
         service = container.labels.get(dockerd.SERVICE_NAME)
         stop = f"docker service scale {service}=0" if service else f"docker stop {container.name}"
@@ -98,7 +102,7 @@ def load_into_container(client: DockerClient, container: BackupContainer, path: 
         raise RestoreError("not_restored", f"cannot dump the current database: {error.message}", hint) from error
     with open(kept, "rb") as file:
         os.fsync(file.fileno())
-    if problem := _run_restore_command(client, container.id, container.labels[LABEL], path):
+    if problem := _run_restore_command(client, container.id, container.labels[owner_labels.RESTORE], path):
         hint = f"the database may be incomplete; a dump from before the restore is at {kept}"
         raise RestoreError("not_restored", problem, hint, f"container {container.name}")
 
