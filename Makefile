@@ -161,14 +161,15 @@ kitchen:
 	    .venv/bin/rpiomega lab demo --name kitchen --nodes $$nodes && .venv/bin/rpiomega lab down --name kitchen || exit 1; \
 	  done; fi
 
-# uv's other settings are in pyproject.toml.
+# uv's other settings are in pyproject.toml. onedir.txt has one version of each library, because the pip that
+# installs it runs on another Python than Salt does.
 locks = salt/rpiomega/locks
 compile = .venv/bin/uv pip compile --quiet --upgrade
 lock:
 	@sh bootstrap/workstation.sh lock
 	for input in $(filter-out %/onedir.in,$(wildcard $(locks)/*.in)); do \
 	  $(compile) --python-version 3.9 $$input -o $${input%.in}.txt || exit 1; done
-	$(compile) --no-deps --python-version 3.10 $(locks)/onedir.in -o $(locks)/onedir.txt
+	$(compile) --no-deps --python-version 3.11 --fork-strategy fewest $(locks)/onedir.in -o $(locks)/onedir.txt
 
 clean:
 	rm -rf .venv .venv-* .mypy_cache .pytest_cache .ruff_cache .hypothesis build dist *.egg-info
