@@ -12,6 +12,7 @@ import pytest
 from lab_cluster import Cluster
 from thief import MASTER, SECRETS, WITNESS, read_card, steal
 
+from omega.system import layout
 from rpiomega_lab import household, remote
 
 pytestmark = [pytest.mark.long, pytest.mark.usefixtures("restic")]
@@ -57,7 +58,11 @@ def assert_healthy(cluster):
 
 
 def apps_start_after_a_boot(cluster, node):
-    """Boot a node, and return whether the household runs on it once the node has decided."""
+    """Boot a node, and return whether the household runs on it once the node has decided.
+
+    Swarm's order to stop may have reached the running node. It must also decide without that, as after it was off.
+    """
+    cluster.on(node, f"touch {layout.APP_VERSIONS}/{household.APP}/assigned")
     with cluster.powered_off(node):
         pass
     has_ended = "systemctl show rpiomega-autostart -P ExecMainExitTimestamp"
