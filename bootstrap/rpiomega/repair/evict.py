@@ -20,6 +20,7 @@ from omega.master.calls import revoke_node, rotate_consul
 from omega.system import layout
 from omega.system.service_data import within
 from rpiomega.apps import replication
+from rpiomega.backup import jobs as backups
 from rpiomega.backup.account import AdminKey
 from rpiomega.backup.backup_access import KeyRevocation
 from rpiomega.errors import ChecksFailed, NodeError, Refused
@@ -79,9 +80,22 @@ def evict(
     eviction.keys.admin_key = admin_key
     if not run_phases(session, eviction.phases(), confirm=True):
         return
-    session.say(*eviction.report(), "Next steps:", *(f"  {step}" for step in eviction.next_steps()))
+    session.say(*eviction.report())  # first, because a backup may take long
+    is_backed_up = _back_up_master(session)
+    session.say("Next steps:", *(f"  {step}" for step in eviction.next_steps(is_backed_up)))
     eviction.require_complete()
     eviction.keys.require_complete(f"{name} is evicted")
+
+
+def _back_up_master(session: Session) -> bool:
+    """Return whether the master has saved the new secrets. With those of an older backup, it could not rejoin."""
+    if not session.site.backup.enabled:
+        return False
+    master = session.site.master.name
+    session.say(f"backing up {master}, which has the new secrets")
+    errors = backups.run(session, [master], "backup").bulk.errors
+    session.warn(*(f"warning: the backup of {master} has failed: {error.message}" for error in errors.values()))
+    return not errors
 
 
 class Eviction:
@@ -188,7 +202,7 @@ class Eviction:
             if self.name == site.master.name:
                 yield f"acme/{site.ingress.acme.provider}"
 
-    def next_steps(self) -> list[str]:
+    def next_steps(self, is_backed_up: bool) -> list[str]:
         """Return the commands that the user must run after the eviction, one per line."""
         site = self.session.site
         steps = []
@@ -201,8 +215,9 @@ class Eviction:
             steps.append("rpiomega status   # shows how to start the services with empty volumes")
         if len(site.managers) == 2:
             steps.append("two managers tolerate no failure: give a third node that role")
-        backup = "backup now" if site.backup.enabled else "backup master FILE"
-        steps.append(f"rpiomega {backup}   # older copies of the master contain the revoked secrets")
+        if site.backup.enabled and not is_backed_up:
+            steps.append("rpiomega backup now   # a master from an older backup would have the revoked secrets")
+        steps.append("rpiomega backup master FILE   # if you keep a master archive: it has the revoked secrets")
         if has_backups:
             steps.append(f"rpiomega backup delete {self.name}   # later, when you no longer need its retired backups")
         return steps

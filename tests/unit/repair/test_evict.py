@@ -33,8 +33,10 @@ from omega.master.calls import (
 )
 from omega.system import layout
 from rpiomega.apps import replication
+from rpiomega.backup import runs
+from rpiomega.backup.backup_access import KeyRevocation
 from rpiomega.commands import cli
-from rpiomega.errors import CallError
+from rpiomega.errors import CallError, NodeError
 from rpiomega.remote import reach
 from rpiomega.remote.cloud import driver
 from rpiomega.remote.cloud.driver import CloudError, Instance
@@ -143,6 +145,23 @@ def test_new_secrets_are_created_only_after_the_node_has_lost_their_channels(clu
     assert cluster.served == site_file.read_text()
     for item in ("secret pw", "config c", "photos.key", "db: v"):
         assert item in done.output
+
+
+@pytest.mark.parametrize("is_reachable", [True, False])
+def test_the_master_is_backed_up_with_its_new_secrets(cluster, site_file, monkeypatch, is_reachable):
+    def back_up(node, *_):
+        cluster.changes.append(f"backup of {node.remote.name}")
+        if not is_reachable:
+            raise NodeError("the disk is missing")
+
+    cluster.served = SITE.partition("  b2:")[0] + "  backup: {disk: /mnt/usb}\n"
+    site_file.write_text(cluster.served)
+    monkeypatch.setattr(KeyRevocation, "phases", lambda _: [])
+    monkeypatch.setattr(runs, "run", back_up)
+    done = evict(site_file, "--yes")
+    assert done.exit_code == 0, done.output
+    assert cluster.changes[-2:] == [rotate_worker_token, "backup of m"]
+    assert ("rpiomega backup now" in done.output) != is_reachable
 
 
 def test_the_password_for_built_images_is_replaced_once_the_node_gets_no_task(cluster, site_file, monkeypatch):
