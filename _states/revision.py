@@ -42,6 +42,8 @@ def _record(name, has_failed):
     if not will_retry:
         record = record.with_revision(name, revisions.Revision(**__pillar__["rpiomega_revisions"][name]))
     revisions.write(record)
+    if name == revisions.STATES and not will_retry:
+        files.write(revisions.IN_CONTACT, "")
     return {"name": name, "result": True, "changes": {}, "comment": f"this apply of {name} is recorded"}
 
 

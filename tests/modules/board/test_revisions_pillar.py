@@ -34,6 +34,7 @@ def master_key():
 def pillar(tmp_path, monkeypatch, master_key):
     """`pillar(node)` renders the external pillar of a master whose files are in `tmp_path`."""
     monkeypatch.setattr(revisions, "PATH", str(tmp_path / "revisions.json"))
+    monkeypatch.setattr(revisions, "IN_CONTACT", str(tmp_path / "in-contact"))
     files = {"pillar/site.sls": json.dumps({"rpiomega": SITE}), "pki/minions/pi1": "one", "pki/minions/pi2": "two"}
     files["pki/master.pem"] = master_key
     for path, text in files.items():
@@ -137,6 +138,14 @@ def test_a_node_stays_behind_after_its_own_failed_apply_until_it_gives_up(apply,
     assert list(apply("fail", is_automatic=True).revisions) == ["page"]
     record = apply("fail", is_automatic=True)
     assert (sorted(record.revisions), record.failures) == (["page", "states"], 2)
+
+
+def test_a_node_that_has_just_applied_does_not_count_as_returning(apply, tmp_path):
+    """Else it would catch up with the next `rpiomega apply OTHER`, which leaves it out on purpose."""
+    apply("fail", is_automatic=True)
+    assert not (tmp_path / "in-contact").exists(), "it must try again"
+    apply("succeed")
+    assert (tmp_path / "in-contact").exists()
 
 
 def test_only_the_owners_files_that_have_changed_are_read_again(pillar, tmp_path, monkeypatch):

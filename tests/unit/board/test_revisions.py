@@ -166,7 +166,7 @@ def salt(peer, tmp_path, monkeypatch):
 
     monkeypatch.setattr(process, "run", run)
     monkeypatch.setattr(events, "PATH", str(tmp_path / "events"))
-    monkeypatch.setattr(catch_up, "IN_CONTACT", str(tmp_path / "in-contact"))
+    monkeypatch.setattr(revisions, "IN_CONTACT", str(tmp_path / "in-contact"))
     monkeypatch.setattr(catch_up, "FIRST_PAUSE", 0)
     return salt
 

@@ -20,7 +20,6 @@ from omega.system import events, files, process
 from omega.system.pillar import CATCHING_UP, OURS_ONLY
 from omega.system.polling import until_clear
 
-IN_CONTACT = "/run/rpiomega-in-contact"  # exists if the master has answered the last poll
 # All in seconds.
 NETWORK_TIMEOUT = 25
 KEYS_TIMEOUT = 120  # SSH stays closed for no longer: the repair of a dead master needs it
@@ -56,16 +55,16 @@ def apply_states() -> None:
         peers = revisions.ask_peers(own)
         # A new board of the master answers only once it is restored.
         if not peers or own.master not in [record.node for record in (own, *peers)]:
-            files.remove(IN_CONTACT)
+            files.remove(revisions.IN_CONTACT)
             return
-        if os.path.exists(IN_CONTACT) or not is_behind(own, peers):
+        if os.path.exists(revisions.IN_CONTACT) or not is_behind(own, peers):
             break
         if _apply([f"pillar={json.dumps({CATCHING_UP: True})}"], STATES_TIMEOUT):
             events.record("applied the changes that it had missed")
             break
         time.sleep(pause)
         pause = min(2 * pause, MAX_PAUSE)
-    files.write(IN_CONTACT, "")
+    files.write(revisions.IN_CONTACT, "")
 
 
 def _has_route(address: str) -> bool:

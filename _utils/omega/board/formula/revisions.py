@@ -23,6 +23,7 @@ from omega.system.schema import Ipv4Address, Name, Timestamp
 # salt/rpiomega/defaults.yaml has both under `catch_up`.
 PATH = "/etc/rpiomega/revisions.json"
 PORT = 5487
+IN_CONTACT = "/run/rpiomega-in-contact"  # exists if the master has answered the last poll, or served an apply since
 TIMEOUT = 2.0  # seconds
 MAX_BYTES = 1 << 20
 # The topics. STATES: all that a highstate depends on, with a digest for SHARED and one for each node's own settings.
