@@ -7,6 +7,7 @@ an empty volume.
 from __future__ import annotations
 
 import contextlib
+import re
 import time
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field, replace
@@ -154,8 +155,8 @@ class Recovery:
 
     def record_unbuilt(self, run: StateRun) -> None:
         """Add the stacks that a state run has skipped for lack of their built images to `unbuilt`."""
-        skipped = [entry.state for entry in run.warnings if built_images.MISSING in entry.message]
-        self.unbuilt.update(state.removeprefix("swarm.stack.") for state in skipped)
+        for entry in run.warnings:
+            self.unbuilt.update(re.findall(rf"stack (\S+) was skipped: {built_images.MISSING}", entry.message))
 
     def unbuilt_lines(self) -> list[str]:
         """Return a line with the next step for each stack of `unbuilt`."""

@@ -225,7 +225,9 @@ def test_a_cluster_without_backups_gets_its_secrets_before_the_highstate(cluster
     assert cluster.of("m") == ["secrets", "bootstrap", "highstate", "services", TOOLS]
 
 
-@pytest.mark.parametrize(("warning", "unbuilt"), [(built_images.MISSING, {"shop"}), ("another warning", set())])
+@pytest.mark.parametrize(
+    ("warning", "unbuilt"), [(f"stack notes was skipped: {built_images.MISSING}", {"notes"}), ("another", set())]
+)
 def test_the_registry_starts_on_its_restored_folder_and_missing_images_are_reported(cluster, session, warning, unbuilt):
     cluster.warnings = [warning]
     shared = restore_all(session, files=[MasterFile(f"{layout.SECRETS}/{built_images.ENABLED}", "file")])
