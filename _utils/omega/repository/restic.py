@@ -330,7 +330,10 @@ def _key_hint_file(repository: Repository) -> str:
 
 def repository_id(repository: Repository) -> str:
     """Return the ID that a repository got when it was created. Raise ResticError."""
-    return str(json.loads(_plain_output(repository, "cat", "config"))["id"])
+    try:
+        return str(json.loads(_plain_output(repository, "cat", "config"))["id"])
+    except (ValueError, KeyError):
+        raise ResticError("unreachable", f"cannot read the ID of {repository.url}", "try again") from None
 
 
 def _plain_output(repository: Repository, *arguments: str) -> str:

@@ -12,7 +12,7 @@ OLDEST = (0, 17, 0)  # --stdin-from-command and the exit codes 10 to 12 came wit
 REQUIREMENT = f"restic {OLDEST[0]}.{OLDEST[1]} or newer"
 RELEASES = "https://github.com/restic/restic/releases/download"
 NEWEST_TESTED = "0.20.0"
-# Checksums of the .bz2 files, from the release's SHA256SUMS.
+# Checksums of the .bz2 files, from the release's SHA256SUMS; those of 0.20.0 as several other projects quote it.
 SHA256 = {
     "0.19.1": {
         "amd64": "f415415624dcc452f2a02b8c33641791a8c6d6d3b65bbb3543fcf9a25151585c",

@@ -326,3 +326,10 @@ def test_a_folder_with_a_space_is_found_however_it_is_quoted(host, command):
     host.write(SPOOL, f"@daily {command.replace('FOLDER', host.wiki.folder)}\n")
     host.examine()
     assert list(cron.named_paths(host.cron.found, host.wiki)) == [f"{host.wiki.folder}/pages"]
+
+
+def test_an_apostrophe_in_a_folders_name_is_no_quote(host):
+    host.wiki = dataclasses.replace(host.wiki, folder=f"{host.home}/Ann's wiki")
+    host.write(SPOOL, f'@daily tar czf /backup/a.tgz "{host.wiki.folder}/pages"\n')
+    host.examine()
+    assert list(cron.named_paths(host.cron.found, host.wiki)) == [f"{host.wiki.folder}/pages"]

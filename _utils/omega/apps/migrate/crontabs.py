@@ -144,6 +144,7 @@ class _Reader:
         # A quoted text may be a command, so a space belongs to a word only within the name of a known folder.
         names = sorted({name for folder in folders for name in folder.split("/") if " " in name}, reverse=True)
         self.word = re.compile(f"(?:{'|'.join([*map(re.escape, names), _WORD])})+")
+        self.quote = re.compile(f"({'|'.join(map(re.escape, names)) or '(?!)'})|['\"]")  # or, in group 1, such a name
 
     def text(self, path: str) -> str:
         """Return the text of a file; "" for a binary one, and for what is no file."""
@@ -290,7 +291,7 @@ class _Scan:
             self._has_docker |= "docker" in command.lower()
             if variable := _VARIABLE.fullmatch(command):
                 self._variables[variable[1]] = variable[2][:1000]
-            command = re.sub("['\"]", "", command)
+            command = self._reader.quote.sub(r"\1", command)
             words = self._reader.word.findall(command)
             self._paths += map(self._absolute, re.findall(rf"[<>]\s*({self._reader.word.pattern})", command))
             if docker := self._docker_command(words):
