@@ -108,6 +108,9 @@ def test_a_run_is_selected_by_time_and_falls_back_to_the_new_boards_run(bare):
 
 def test_a_home_on_a_separate_disk_is_restored_and_keeps_its_logins(bare):
     login, home = homes(bare), bare.home / "pi"
+    names = ["caf\udce9", "caf\udce8", "café", 'a "b"\\x41\n\x01', "\u200b\U000e0001"]  # two are in Latin-1
+    for name in names:
+        (home / name).write_text(ascii(name))
     assert bare.run()["ok"]
     new_card(bare)
     home.mkdir()
@@ -118,6 +121,7 @@ def test_a_home_on_a_separate_disk_is_restored_and_keeps_its_logins(bare):
         report = restored(bare)
         assert left(report) == {}, report["left"]
         assert (home / "notes").read_text() == "old notes"
+        assert [(home / name).read_text() for name in names] == list(map(ascii, names))
         assert login.read_text() == "ssh-ed25519 OLD pi\nssh-ed25519 NEW pi\n"
     finally:
         subprocess.run(["umount", home], check=True)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import codecs
 import os
 import re
 import shutil
@@ -24,6 +25,7 @@ from omega.system.service_data import bound_folder, within
 
 MARGIN = 32 << 20  # bytes to leave free on the disk
 MAX_MANIFEST_SIZE = 16 << 20  # bytes
+_GO_ESCAPE = re.compile(r"\\(x..|u....|U........|.)")  # restic stores names as Go's strconv.Quote writes them
 
 
 def restore_arguments(snapshot: dict[str, Any], path: str) -> list[str]:
@@ -75,6 +77,40 @@ def contains(repository: Repository, snapshot: dict[str, Any], path: str) -> boo
     except RestoreError:
         return False
     return True
+
+
+def entries(repository: Repository, snapshot: dict[str, Any], path: str) -> list[str]:
+    """Return the paths in a directory of a snapshot; [path] if it is no directory.
+
+    This reads restic's tree, because `restic ls` replaces the bytes of a name that are not UTF-8.
+
+    :raises RestoreError: not_found; damaged: a name would lead out of the directory
+    :raises ResticError: see `restic.run`
+    """
+    try:
+        trees = restic.run(repository, ["cat", "tree", f"{snapshot['id']}:{path}"])
+    except ResticError as error:
+        if is_not_a_directory(error):
+            return [path]
+        raise _as_not_found(error, snapshot, path) or error from None
+    try:
+        (tree,) = trees
+        names = [_GO_ESCAPE.sub(_unescape, node["name"]) for node in tree["nodes"] or ()]
+        if any(name in ("", ".", "..") or "/" in name or "\0" in name for name in names):
+            raise ValueError("an entry has an invalid name")
+    except (ValueError, KeyError, TypeError) as error:
+        raise RestoreError("damaged", f"cannot read {path} ({error})", "", _describe(snapshot)) from None
+    return [os.path.join(path, name) for name in names]
+
+
+def is_not_a_directory(error: ResticError) -> bool:
+    """Return whether restic failed because ID:PATH names a file or a symlink."""
+    return bool(re.search(r"path .*: not a directory", error.message, re.DOTALL))
+
+
+def _unescape(escape: re.Match[str]) -> str:
+    character = codecs.decode(escape[0], "unicode_escape")
+    return os.fsdecode(character.encode("latin-1")) if escape[0].startswith(r"\x") else character
 
 
 def restore_into(

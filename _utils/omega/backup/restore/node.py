@@ -10,7 +10,6 @@ from __future__ import annotations
 import contextlib
 import math
 import os
-import re
 import time
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
@@ -216,12 +215,12 @@ class NodeRestore:
             self._skip_path(path, "not in `backup.paths`")
 
     def _restore_directory(self, snapshot: dict[str, Any], path: str) -> list[str]:
-        """Restore the entries of a backed-up directory. Return the entries that belong to the bootstrap instead."""
+        """Restore each entry of a backed-up directory, so that new siblings stay. Return those of the bootstrap."""
         if self.only and not any(within(name, path) for name in self.only):
             return []
         skipped = []
         with self._recording_failure(path, f"rpiomega restore file {self.node}:{path}"):
-            for entry in self._entries(snapshot, path):
+            for entry in fetch.entries(self.repository, snapshot, path):
                 if entry in BOOTSTRAP_PATHS:
                     skipped.append(entry)
                     continue
@@ -241,14 +240,6 @@ class NodeRestore:
         self._matched.update(below)
         return below
 
-    def _entries(self, snapshot: dict[str, Any], path: str) -> list[str]:
-        """Return the entries of a backed-up directory. Each is restored separately, so that new siblings stay."""
-        events = restic.run(self.repository, ["ls", snapshot["id"], path])
-        below = [event["path"] for event in events if os.path.dirname(event.get("path", "")) == path]
-        is_directory = any(event.get("path") == path and event.get("type") == "dir" for event in events)
-        # `restic ls` mangles names that are not UTF-8, so a directory with such a name is restored as one unit.
-        return below if is_directory and not any("\ufffd" in name for name in below) else [path]
-
     def _restore_tree(self, snapshot: dict[str, Any], path: str) -> None:
         """Restore a path. If it contains a mount point or Docker's data root, restore its entries individually."""
         try:
@@ -256,7 +247,7 @@ class NodeRestore:
                 raise RestoreError("mounted", "contains Docker's data root", "", path)
             self._restore_path(snapshot, path)
         except RestoreError as error:
-            below = self._entries(snapshot, path)
+            below = fetch.entries(self.repository, snapshot, path)
             if error.kind != "mounted" or below == [path]:
                 raise
             for inner in below:
@@ -418,8 +409,8 @@ def matches_snapshot(
     try:
         events = restic.run(repository, command)
     except ResticError as error:
-        if re.search(r"path .*: not a directory", error.message):
-            return False  # the snapshot has a file or symlink here
+        if fetch.is_not_a_directory(error):
+            return False
         raise
     for event in events:
         item = str(event.get("item", ""))
