@@ -29,7 +29,7 @@ from omega.repository.errors import (
     timeout_error,
 )
 from omega.repository.snapshots import validated
-from omega.system import files, layout
+from omega.system import files, job, layout
 from omega.system.process import run as run_program
 
 # With these settings, a backup of 922 MB in 8,153 files used 94 MB of memory instead of 168 MB.
@@ -38,6 +38,7 @@ _OPTIONS = ("-o", "s3.connections=2", "--pack-size", "8", "--json")
 _APPLY_HINT = "apply the state `backup` on this node"
 _LIBC = ctypes.CDLL(None)  # loaded before forking: the child of a threaded process must not take locks
 _PR_SET_PDEATHSIG = 1  # prctl(2)
+_GARBLED = re.compile("failed to load snapshot ([0-9a-f]+)")
 _READ_ONLY_COMMANDS = ("snapshots", "ls", "restore", "dump", "cat", "stats")
 _CACHE_RESERVE = 50_000_000  # bytes
 _MAX_ERROR_LINES = 200
@@ -287,21 +288,27 @@ def snapshots(repository: Repository, tags: Sequence[str] = (), lock: bool = Tru
 
 
 def _list_past_garbled(repository: Repository, command: list[str], selection: list[str]) -> list[dict[str, Any]]:
-    """Since 0.20, restic lists nothing if a snapshot is garbled. The others must stay usable; the drill reports it."""
+    """Since 0.20, restic lists nothing if a snapshot is garbled. The others must stay usable."""
     names: list[str] = []
     while True:
         try:
             return run(repository, [*command, *(names or selection)])
         except ResticError as error:
-            garbled = re.search("failed to load snapshot ([0-9a-f]+)", error.message)
+            garbled = _GARBLED.search(error.message)
             if error.kind != "damaged" or not garbled:
                 raise
             candidates = names or _plain_output(repository, "list", "snapshots").split()
             names = [name for name in candidates if not name.startswith(garbled[1])]
             if names == candidates:
                 raise
+            _note_garbled(garbled[1])
             if not names:
                 return []
+
+
+def _note_garbled(snapshot: str) -> None:
+    hint = "see `rpiomega help backup a-damaged-repository`"
+    job.note(f"skipped the damaged snapshot {snapshot[:8]}, which may be a newer backup: {hint}")
 
 
 def _remember_key(repository: Repository) -> None:
@@ -432,6 +439,8 @@ def _follow(
         problem.events = [*events, *errors]
         problem.lock_refused = any(map(lock_refused, [*lines, *(str(error.get("message")) for error in errors)]))
         raise problem
+    for snapshot in _GARBLED.findall("\n".join(lines)):  # before 0.20, restic goes on without it
+        _note_garbled(snapshot)
     return events
 
 

@@ -100,7 +100,7 @@ class RecordDeployment(StackDeployment):
             return reason
         # Not a failure, which would stop a recovery before its remaining phases.
         if built.is_image_missing(self._content):
-            return f"stack {self.name} was skipped: {built_images.MISSING}; run `rpiomega deploy` again"
+            return built_images.MISSING.format(name=self.name)
         return ""
 
     def deploy(self, lock: Lock | None) -> None:

@@ -156,7 +156,7 @@ class Recovery:
     def record_unbuilt(self, run: StateRun) -> None:
         """Add the stacks that a state run has skipped for lack of their built images to `unbuilt`."""
         for entry in run.warnings:
-            self.unbuilt.update(re.findall(rf"stack (\S+) was skipped: {built_images.MISSING}", entry.message))
+            self.unbuilt.update(re.findall(built_images.MISSING.format(name=r"(\S+)"), entry.message))
 
     def unbuilt_lines(self) -> list[str]:
         """Return a line with the next step for each stack of `unbuilt`."""

@@ -12,6 +12,7 @@ import pytest
 
 from omega.backup import repair, run, settings
 from omega.repository import restic
+from omega.system import job
 
 site = disk_site.site
 GARBAGE = b"garbage" * 50
@@ -99,4 +100,12 @@ def test_a_garbled_snapshot_stops_neither_the_first_backup_nor_the_restore_of_an
     assert restic.snapshots(worker) == []
 
     assert site.back_up(worker, "first")["ok"]
-    assert [letter(site, worker, snapshot) for snapshot in restic.snapshots(worker, ["rpiomega"])] == ["first"]
+    events = []
+    with job.called_by(job.Caller(report=events.append)):
+        listed = restic.snapshots(worker, ["rpiomega"])
+    assert [letter(site, worker, snapshot) for snapshot in listed] == ["first"]
+    garbled = {path.name[:8] for path in files_of(site, "pi2", "snapshots")} - {listed[0]["id"][:8]}
+    assert len(garbled) == 2
+    assert {
+        name for name in garbled for event in events if event["event"] == "note" and name in event["text"]
+    } == garbled

@@ -226,7 +226,7 @@ def test_a_cluster_without_backups_gets_its_secrets_before_the_highstate(cluster
 
 
 @pytest.mark.parametrize(
-    ("warning", "unbuilt"), [(f"stack notes was skipped: {built_images.MISSING}", {"notes"}), ("another", set())]
+    ("warning", "unbuilt"), [(built_images.MISSING.format(name="notes"), {"notes"}), ("another", set())]
 )
 def test_the_registry_starts_on_its_restored_folder_and_missing_images_are_reported(cluster, session, warning, unbuilt):
     cluster.warnings = [warning]

@@ -7,4 +7,5 @@ PUSH_CONFIG = "/etc/rpiomega/registry"  # on managers: the Docker CLI's configur
 ENABLED = "registry.enabled"  # in layout.SECRETS: exists since the cluster's first build
 LABEL = "rpiomega.built"  # on every built image
 IMPORTED = "imported-"  # begins the tag of an image that `rpiomega import` has copied
-MISSING = "the master's registry lacks its built images"  # in the warning of a stack's state
+# The warning of a stack's state, by which a recovery knows the stack.
+MISSING = "stack {name} was skipped: the master's registry lacks its built images; run `rpiomega deploy` again"
