@@ -18,6 +18,7 @@ from omega.system.errors import Failure
 from omega.system.polling import TimedOut, until
 
 TEMPORARY = ".rpiomega"  # suffix of a file that is about to replace another
+TEMPORARY_PATTERN = f".????????{TEMPORARY}"  # the names of those of `replacing`
 DELETED = ".deleted"  # suffix of a tree that is being removed
 BACKUP_SUFFIX = ".before-rpiomega"  # suffix of the copy of an owner's file from before an edit
 State = TypeVar("State", bound=Callable[..., dict[str, Any]])

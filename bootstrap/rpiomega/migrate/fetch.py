@@ -165,11 +165,16 @@ class ProjectFiles:
             if sources.is_git_head(target.name):
                 yield f"git would take the folder of {path} for a repository, and obey it; move that out of the project"
         folder = site_folder / self.folder
-        for target in (folder, *sorted(folder.rglob("*"))):
+        for target in (folder, *sorted(set(folder.rglob("*")) - self._leftovers(site_folder))):
             is_folder = target.is_dir() and not target.is_symlink() and target not in targets
             if os.path.lexists(target) and not is_folder and not self._is_own(target, targets.get(target)):
                 yield f"{target} exists already, and is not the project's present file; move {folder} away"
                 return
+
+    def _leftovers(self, site_folder: Path) -> set[Path]:
+        """Return the temporary files of an interrupted `write`. They may have secrets, and git does not ignore them."""
+        found = filter(Path.is_file, (site_folder / self.folder).rglob(files.TEMPORARY_PATTERN))
+        return set(found) - {site_folder / place for place in self.site_paths().values()}
 
     def _is_own(self, target: Path, path: str | None) -> bool:
         """Return whether an earlier import of this project has written a file."""
@@ -203,6 +208,8 @@ class ProjectFiles:
         places = self.site_paths()
         try:
             (site_folder / APPS).mkdir(mode=0o700, parents=True, exist_ok=True)  # the files keep their modes
+            for leftover in self._leftovers(site_folder):
+                leftover.unlink()
             for path in self.places:
                 source = self.mirror.path_of(path)
                 if not os.path.lexists(site_folder / places[path]):
@@ -445,4 +452,4 @@ def _write(path: Path, content: bytes, mode: int) -> None:
     path.parent.mkdir(parents=True, exist_ok=True)
     with files.replacing(str(path)) as stream:
         stream.write(content)
-    path.chmod(mode & 0o755 | 0o600)
+        os.fchmod(stream.fileno(), mode & 0o755 | 0o600)

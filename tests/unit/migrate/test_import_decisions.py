@@ -16,6 +16,7 @@ from omega.apps.migrate.survey import HostFile, Mount, Original, OriginalContain
 from omega.apps.model import exposure
 from omega.apps.records.record_store import AppRecord
 from omega.plans.importing import Transfer
+from omega.system.files import replacing
 from rpiomega.apps.project import sources as site_sources
 from rpiomega.apps.project.app import convert
 from rpiomega.apps.project.compose import Project
@@ -250,6 +251,17 @@ def test_a_file_of_the_owner_in_the_site_folder_is_never_replaced(examine, tmp_p
     assert list(candidate.files.conflicts(tmp_path / "site"))
     candidate.files.write(tmp_path / "site", {})
     assert own.read_text() == "mine"
+
+
+def test_a_write_that_was_killed_blocks_nothing_and_leaves_no_copy_of_a_secret(examine, tmp_path):
+    candidate = examine({})
+    folder = tmp_path / "site/apps/shop"
+    complete = set(folder.iterdir())
+    killed = replacing(str(folder / ".env"))
+    killed.__enter__().write(b"PASSWORD=secret")
+    assert list(candidate.files.conflicts(tmp_path / "site")) == []
+    candidate.files.write(tmp_path / "site", {})
+    assert set(folder.iterdir()) == complete
 
 
 def test_each_project_has_a_folder_of_its_own_and_reads_no_file_of_another(examine, host, tmp_path):
