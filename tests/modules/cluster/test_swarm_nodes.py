@@ -106,7 +106,7 @@ def test_replace_keeps_only_the_sites_labels(site):
 @pytest.mark.long
 def test_the_reactor_call_uses_the_current_site_file_not_the_cached_pillar(site, monkeypatch, tmp_path):
     opts = salt.config.minion_config(str(site.root / "pi1" / "minion"))
-    opts.update(cachedir=str(tmp_path), grains={}, pillar=copy.deepcopy(site.first))
+    opts.update(cachedir=str(tmp_path), grains={}, pillar={**copy.deepcopy(site.first), **site.secrets("pi1")})
     loaded = salt.loader.minion_mods(opts)
     site.set_node("pi4", labels={"disk": "ssd"})
     assert loaded["swarm.reconcile_nodes"]()["changes"]["pi4"]["labels"]["new"]["disk"] == "ssd"
