@@ -169,13 +169,16 @@ def test_a_stopped_app_is_started_only_by_its_owner(deployed):
     deployed.command("stop")
     deployed.publish("b")
     deployed.command("update")
-    deployed.deploy(version="broken", code=1)
+    failed = deployed.deploy(version="broken", code=1)
+    assert "stopped as before (main)" in failed.stdout + failed.stderr
     deployed.replace_supervisor()
     assert deployed.row()["services"] == {"main": "stopped"}
-    assert deployed.log() == [*log, "stop", "start broken a"]
+    assert deployed.log() == [*log, "stop"]
+    kept = deployed.host.run(f"find {deployed.data}.kept -name log -exec tail -n 1 {{}} +")
+    assert "start broken a" in kept
     deployed.command("start")
     deployed.command("restart")
-    assert deployed.log() == [*log, "stop", "start broken a", "start 1 a", "stop", "start 1 a"]
+    assert deployed.log() == [*log, "stop", "start 1 a", "stop", "start 1 a"]
 
 
 def test_a_failed_update_is_rolled_back_with_its_data_and_a_restore_stays(site, app):

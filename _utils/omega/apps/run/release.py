@@ -244,7 +244,9 @@ def _roll_back(entry: ReleaseJournal) -> str:
     """From any phase, return to the previous data, then to its files, then start its version. Describe the outcome."""
     app = App(entry.version.name, sleep=time.sleep)  # a rollback goes on after the caller has disconnected
     job.waiting(f"the deployment of {app.name} failed: rolling back")
-    outcome = "rolled back: the previous version is running"
+    stopped = [name for name in entry.stopped if name in entry.previous.services]
+    state = f"back, and stopped as before ({', '.join(stopped)})" if stopped else "running"
+    outcome = f"rolled back: the previous version is {state}"
     try:
         if entry.phase == SAVING:
             writers.resume(app)
@@ -257,8 +259,8 @@ def _roll_back(entry: ReleaseJournal) -> str:
         journal.free_reserve(app.name)
         previous = entry.previous
         entry.enter(RESUMING)
-        if started := [name for name in entry.stopped if name in previous.services]:
-            app.stop(previous, started)  # the start below skips them, so they would keep running the failed version
+        if stopped:
+            app.stop(previous, stopped)  # the start below skips them, so they would keep running the failed version
         _switch(app, entry.version, previous, _restore_files(app, previous))
         app.update_data_state(stopped=entry.stopped)
         _write_version(previous)
