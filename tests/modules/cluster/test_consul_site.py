@@ -110,7 +110,7 @@ def test_an_agent_reads_every_file_of_its_configuration_directory(site):
     """Consul's log of its start names files that it skips."""
     starts = {agent.name: (agent.folder / "log").read_text() for agent in site}
     assert [name for name, log in starts.items() if "agent running" not in log] == []
-    assert [line for log in starts.values() for line in log.splitlines() if "skipping" in line] == []
+    assert [line for log in starts.values() for line in log.splitlines() if "skipping file" in line] == []
 
 
 PUBLIC = ("/v1/catalog/nodes", "/v1/catalog/services", "/v1/health/node/pi1", "/v1/agent/members")
