@@ -247,8 +247,7 @@ class NodeRestore:
                 raise RestoreError("mounted", "contains Docker's data root", "", path)
             self._restore_path(snapshot, path)
         except RestoreError as error:
-            below = fetch.entries(self.repository, snapshot, path)
-            if error.kind != "mounted" or below == [path]:
+            if error.kind != "mounted" or (below := fetch.entries(self.repository, snapshot, path)) == [path]:
                 raise
             for inner in below:
                 parents = [name for name in self.only if within(inner, name)]
