@@ -14,6 +14,8 @@ packages.cache.config:
         Port: {{ omega.cache.packages_port }}
         # Disable the report page, which lets anyone empty the cache.
         ReportPage:
+        # Each connection that a mirror closes counts as a retry. With the default of 2, large installations fail.
+        DlMaxRetries: 20
         {%- if omega.sources.apt_proxy %}
         Proxy: {{ omega.sources.apt_proxy }}
         {%- endif %}

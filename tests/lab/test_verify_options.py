@@ -5,7 +5,9 @@
 
 import json
 import os
+from pathlib import Path
 
+import closing_mirror
 import pytest
 import yaml
 from lab_cluster import APPLY_TIMEOUT, Cluster
@@ -127,6 +129,12 @@ def test_updates_begin_at_their_time_and_not_beside_the_apply_that_brings_it(nod
     begun = node.cluster.on_master("systemctl show -P ActiveEnterTimestamp apt-daily-upgrade.timer")
     assert begun.strip(), "the timer does not run"
     assert node.cluster.on_master("systemctl show -P ExecMainStartTimestamp apt-daily-upgrade.service").strip() == ""
+
+
+def test_the_package_cache_outlasts_a_mirror_that_closes_connections(node):
+    program = Path(closing_mirror.__file__).read_text()
+    output = node.cluster.on(node.cluster.master, remote.quote("python3", "-c", program))
+    assert output.count("Get:") >= closing_mirror.PACKAGES
 
 
 def test_a_second_apply_has_nothing_to_do(node):

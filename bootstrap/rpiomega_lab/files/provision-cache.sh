@@ -18,6 +18,8 @@ LogDir: /data/apt-log
 # Repositories over https go through unseen; only Debian's own is worth a cache here.
 PassThroughPattern: .*
 ReuseConnections: 1
+# See salt/packages/cache.sls.
+DlMaxRetries: 20
 ACNG
 install -m 755 "$here/cache-init" /usr/local/sbin/cache-init
 clean_up
