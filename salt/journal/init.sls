@@ -36,6 +36,15 @@ journal.config:
 {% set has_ramlog = salt['file.file_exists'](journal.ramlog) %}
 {% if has_ramlog %}
 {{ ramlog.switch('journal.ramlog', journal.ramlog, enabled=journal.storage != 'persistent') }}
+{% if journal.storage == 'persistent' %}
+{#- Once disabled, it no longer copies /var/log to the card at a shutdown. Services would lose their log folders. #}
+journal.ramlog.stopped:
+  cmd.run:
+    - name: systemctl stop armbian-ramlog
+    - onlyif: mountpoint --quiet /var/log.hdd && grep --quiet --extended-regexp '^ENABLED=.?true' {{ journal.ramlog }}
+    - require_in:
+      - file: journal.ramlog
+{% endif %}
 {% elif journal.storage == 'persistent' %}
 {% set folder = '/var/log/journal' if salt['file.directory_exists']('/var/log/journal') else '/var/log' %}
 {% set log_mount = salt['cmd.run_stdout']('findmnt --noheadings --output FSTYPE,SOURCE --target ' ~ folder) %}

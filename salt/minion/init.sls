@@ -12,6 +12,8 @@ minion.queues:
         # Written by rpiomega.
         d /run/rpiomega-salt-queues 0700 root root -
         L+ {{ omega.minion.queues }} - - - - /run/rpiomega-salt-queues
+        # A power cut can lose it if /var/log is in memory. Salt would recreate it so that its master cannot start.
+        d /var/log/salt 0755 root root -
   cmd.run:
     - name: systemd-tmpfiles --create {{ omega.minion.queues_config }}
     - {{ 'onchanges' if linked else 'require' }}:

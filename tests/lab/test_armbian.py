@@ -1,5 +1,7 @@
 """From a blank board to the household on the lab's stand-ins for Armbian's minimal and full image."""
 
+import re
+
 import pytest
 from lab_cluster import Cluster, failed, reboot
 
@@ -24,7 +26,12 @@ def cluster(request, make_lab):
 
 def test_the_household_runs_at_the_static_address_after_a_reboot(cluster):
     cluster.deploy()
+    folders = "find /var/log -maxdepth 1 -type d -printf '%p %u %m\\n' | sort"
+    before = cluster.on(cluster.master, folders)
+    assert "/var/log/unattended-upgrades" in before
+    cluster.on(cluster.master, "rm -r /var/log/salt")  # as after a power cut with ramlog
     reboot(cluster.lab, cluster.master)
+    assert cluster.on(cluster.master, folders) == before
     addresses = cluster.on(cluster.master, "ip -4 -brief address show dev eth0").split()[2:]
     assert addresses == [f"{cluster.lab.node_address(cluster.master)}/24"]
     assert "Started" in cluster.on(cluster.master, "journalctl --directory=/var/log/journal --unit=docker")
@@ -35,6 +42,8 @@ def test_the_household_runs_at_the_static_address_after_a_reboot(cluster):
 def test_the_cluster_is_healthy_and_a_second_run_changes_nothing(cluster):
     cluster.must("verify")
     cluster.must("doctor")
+    changes = re.findall(r": ([^:]+): changed", cluster.must("bootstrap"))
+    assert changes == ["sending the site file"], "which lists the household now"
     assert " 0 changed" in cluster.must("bootstrap")
     cluster.assert_converged()
 

@@ -82,6 +82,7 @@ if [ "$1" = start ]; then
     ln -s /var/log.hdd/journal /var/log/journal
 else
     copy /var/log /var/log.hdd
+    umount --lazy /var/log /var/log.hdd
 fi
 RAMLOG
 write /usr/lib/systemd/system/armbian-ramlog.service <<'UNIT'
