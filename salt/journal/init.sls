@@ -36,12 +36,13 @@ journal.config:
 {% set has_ramlog = salt['file.file_exists'](journal.ramlog) %}
 {% if has_ramlog %}
 {{ ramlog.switch('journal.ramlog', journal.ramlog, enabled=journal.storage != 'persistent') }}
-{% if journal.storage == 'persistent' %}
+{% set is_on = salt['file.search'](journal.ramlog, '^ENABLED=.?true')
+    and salt['cmd.retcode']('mountpoint --quiet /var/log.hdd', ignore_retcode=True) == 0 %}
+{% if is_on and journal.storage == 'persistent' %}
 {#- Once disabled, it no longer copies /var/log to the card at a shutdown. Services would lose their log folders. #}
 journal.ramlog.stopped:
   cmd.run:
     - name: systemctl stop armbian-ramlog
-    - onlyif: mountpoint --quiet /var/log.hdd && grep --quiet --extended-regexp '^ENABLED=.?true' {{ journal.ramlog }}
     - require_in:
       - file: journal.ramlog
 {% endif %}
