@@ -77,7 +77,7 @@ def up(
     started = time.monotonic()
     inventory.refresh(session)
     names = session.select(nodes)
-    reach.probe_addresses(session.pool, session.site)
+    reach.probe_addresses(session.pool, session.site, names)
     renumbering = renumber.Renumbering(session, renumber.parse_app_addresses(app_addresses))
     if renumbering.is_needed():
         if run := renumbering.run(rebuild.parse_data(session, data), reboot, allow):

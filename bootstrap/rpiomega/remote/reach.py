@@ -107,12 +107,12 @@ def connected(
     return found
 
 
-def probe_addresses(pool: Pool, site: Site) -> None:
-    """Start probing the addresses that the nodes are yet to get, once for all connections until a board moves.
+def probe_addresses(pool: Pool, site: Site, names: list[str]) -> None:
+    """Start probing the addresses that these nodes are yet to get, once for all connections until a board moves.
 
     An unused address takes seconds to fail, and `up` connects to a blank board several times.
     """
-    nodes = [node for node in site.home_nodes.values() if node.host and node.host != node.address]
+    nodes = [node for name, node in site.home_nodes.items() if name in names and node.host not in ("", node.address)]
     threads = ThreadPoolExecutor(max(len(nodes), 1))
     for node in nodes:
         pool.is_free[node.address] = threads.submit(board(pool, site, node).is_address_free)

@@ -109,9 +109,15 @@ def test_host_is_used_while_the_address_is_free(machines, login):
 
 
 def probed_ahead(board):
-    reach.probe_addresses(board.pool, board.site)
+    reach.probe_addresses(board.pool, board.site, [board.node.name])
     board.pool.is_free[ADDRESS].result()
     return board
+
+
+def test_only_the_selected_nodes_are_probed(machines, login):
+    other = {"host": HOST, "address": OTHER, "roles": ["worker"]}
+    board = probed_ahead(login(machines("pi", HOST), site(**{"pi-2": other})))
+    assert list(board.pool.is_free) == [ADDRESS]
 
 
 def test_a_free_address_is_probed_once_until_the_board_moves(machines, login, monkeypatch):
